@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart,
-    cross_shard::reads::ReadAnywhere,
+    cross_shard::reads::{ReadAnywhere, ValueAllowance},
     operations::scan_views::ScanViews,
     queries::{TypedAnswer, TypedQuery, ask, typed},
     request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, ReadScope, Write},
@@ -346,7 +346,7 @@ impl Frontend {
                 let (of, reads) = (ReadScope { keyspace: &keyspace, consistency }, [&one]);
                 // One value has a limit of its own.
                 let (mut all, mut work) = (usize::MAX, WorkBudget::default());
-                let limit = (&mut all, Overflow::Refuse);
+                let limit = ValueAllowance { value_bytes: &mut all, overflow: Overflow::Refuse };
                 let read = self.read_elsewhere(shard, of, &reads, limit, &mut work, left);
                 let done = Box::pin(read).await?;
                 left = ctx.remaining(begun);

@@ -44,8 +44,8 @@ impl Api {
             entries: self.metrics.proposed_entries.get(),
             commands: self.metrics.proposed_commands.get(),
         });
-        let (header, place) = (self.status_header(&status), (self.cluster.shard(), shards));
-        Ok(pb::StatusResponse { usage, ..status_response(header, status, place) })
+        let (header, shard) = (self.status_header(&status), self.cluster.shard());
+        Ok(pb::StatusResponse { usage, ..status_response(header, status, shard, shards) })
     }
 
     pub(super) async fn members(
@@ -177,7 +177,8 @@ fn role(role: Role) -> pb::Role {
 fn status_response(
     header: Option<pb::ResponseHeader>,
     status: Status,
-    (shard, shards): (u32, u32),
+    shard: u32,
+    shards: u32,
 ) -> pb::StatusResponse {
     let raft = status.raft;
     let not_ready_because: Vec<String> = status

@@ -40,6 +40,13 @@ pub(crate) enum ReadAnywhere {
     Elsewhere(BatchResult),
 }
 
+/// How many bytes of values a read may return, as for [`Frontend::execute`].
+pub(crate) struct ValueAllowance<'a> {
+    /// The bytes that are left. The read subtracts its own.
+    pub(crate) value_bytes: &'a mut usize,
+    pub(crate) overflow: Overflow,
+}
+
 fn read_request(
     keyspace: &KeyspaceName,
     consistency: Consistency,
@@ -129,7 +136,7 @@ fn done_of(answer: pb::ReadAnswer) -> (BatchResult, usize) {
     )
 }
 
-fn heads_in((_, answer): (u32, Answer)) -> Result<Vec<Option<Versioned>>> {
+fn heads_in(answer: Answer) -> Result<Vec<Option<Versioned>>> {
     let Found::Values { values, .. } = answer.found else { return Err(wrong_answer()) };
     Ok(values.into_iter().map(|found| found.map(head)).collect())
 }
@@ -143,24 +150,25 @@ fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
 }
 
 impl Frontend {
-    /// Reads keys on another shard; `None` if the keyspace has come to this one. `value_bytes` and
-    /// `overflow` are as for [`Self::execute`]. There are no results if `work` must wait for the
-    /// memory that they need.
+    /// Reads keys on another shard; `None` if the keyspace has come to this one. There are no
+    /// results if `work` must wait for the memory that they need.
     pub(crate) async fn read_elsewhere(
         &self,
         shard: u32,
         of: ReadScope<'_>,
         reads: &[&AtomicRead],
-        (value_bytes, overflow): (&mut usize, Overflow),
+        ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<Option<BatchResult>> {
         let begun = Instant::now();
-        match self.call_read(shard, of, reads, (value_bytes, overflow), work, ctx).await {
+        let allowance = ValueAllowance { value_bytes, overflow };
+        match self.call_read(shard, of, reads, allowance, work, ctx).await {
             // A read has this error only if a message cannot be decoded.
             Err(Error::OutcomeUnknown(_)) if reads.iter().any(|read| read.keys().len() > 1) => {
-                let (room, ctx) = ((value_bytes, overflow), ctx.remaining(begun));
-                Box::pin(self.read_from_release_0_4(shard, of, reads, room, work, ctx)).await
+                let (allowance, ctx) =
+                    (ValueAllowance { value_bytes, overflow }, ctx.remaining(begun));
+                Box::pin(self.read_from_release_0_4(shard, of, reads, allowance, work, ctx)).await
             }
             done => done,
         }
@@ -173,7 +181,7 @@ impl Frontend {
         shard: u32,
         of: ReadScope<'_>,
         reads: &[&AtomicRead],
-        (value_bytes, overflow): (&mut usize, Overflow),
+        ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<Option<BatchResult>> {
@@ -185,8 +193,9 @@ impl Frontend {
         let mut done = loop {
             let next: Vec<_> = keys.iter().skip(found.len()).take(MAX_QUERY_KEYS).collect();
             // Each call has the whole timeout, as in that release.
-            let mut room = MAX_BATCH_BYTES;
-            let done = self.call_read(shard, of, &next, (&mut room, overflow), work, ctx).await?;
+            let mut call_bytes = MAX_BATCH_BYTES;
+            let allowance = ValueAllowance { value_bytes: &mut call_bytes, overflow };
+            let done = self.call_read(shard, of, &next, allowance, work, ctx).await?;
             let Some(mut done) = done else { return Ok(None) };
             if done.results.is_empty() {
                 work.want_most();
@@ -215,7 +224,7 @@ impl Frontend {
         shard: u32,
         ReadScope { keyspace, consistency }: ReadScope<'_>,
         reads: &[&AtomicRead],
-        (value_bytes, overflow): (&mut usize, Overflow),
+        ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<Option<BatchResult>> {
@@ -264,7 +273,7 @@ impl Frontend {
             let query = |keyspace| Query::Get { keyspace, keys: keys.to_vec() };
             let here = || self.read(keyspace, query, consistency, ctx.remaining(begun));
             all.extend(route!(
-                here().await.and_then(heads_in),
+                here().await.and_then(|(_, answer)| heads_in(answer)),
                 shard => {
                     let request = heads_request(keyspace, consistency, keys);
                     let answer = self.forward(shard, &request, Repeat::Safe, ctx.remaining(begun));

@@ -11,6 +11,7 @@ use crate::{
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
         atomic_read::{AtomicRead, KeyRead},
+        cross_shard::reads::ValueAllowance,
         queries::{GetValues, TypedAnswer},
         request::ReadScope,
         route, too_many_values,
@@ -61,7 +62,8 @@ impl Frontend {
         route!(
             self.read_here(of, reads, (value_bytes, overflow), work, left).await,
             shard => {
-                let (room, there) = ((&mut *value_bytes, overflow), ctx.remaining(begun));
+                let room = ValueAllowance { value_bytes, overflow };
+                let there = ctx.remaining(begun);
                 let done = Box::pin(self.read_elsewhere(shard, of, reads, room, work, there)).await;
                 left = ctx.remaining(begun);
                 done

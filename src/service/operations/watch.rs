@@ -149,7 +149,8 @@ impl Frontend {
         };
         route!(here().await.map(position), shard => {
             let router = self.sharded().ok_or(Rejection::Elsewhere { shard })?;
-            router.changes_elsewhere(shard, ranges, None, ctx.remaining(begun)).await
+            let left = ctx.remaining(begun);
+            router.changes_elsewhere(shard, ranges, None, Duration::ZERO, left).await
         })
     }
 
@@ -248,8 +249,9 @@ impl RunningWatch {
             return Err(refusal);
         };
         let wait = self.until_report().min(LONGEST_CALL);
-        let after = Some((self.position, wait));
-        let Some(found) = router.changes_elsewhere(shard, &self.ranges, after, self.ctx).await?
+        let after = Some(self.position);
+        let Some(found) =
+            router.changes_elsewhere(shard, &self.ranges, after, wait, self.ctx).await?
         else {
             return Ok(None);
         };

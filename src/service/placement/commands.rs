@@ -136,13 +136,9 @@ impl PlacementDriver {
                     let room =
                         self.target(target, ctx.remaining(begun)).await.map_err(not_begun)?;
                     check_may_leave(name)?;
-                    check_room(
-                        name,
-                        counts(&report, id).map_or((0, 0), |one| (one.cap, one.bytes)),
-                        target,
-                        &room,
-                        id,
-                    )?;
+                    let (cap, bytes) =
+                        counts(&report, id).map_or((0, 0), |one| (one.cap, one.bytes));
+                    check_room(name, cap, bytes, target, &room, id)?;
                     let bytes = counts(&report, id).map_or(0, |counts| counts.bytes);
                     check_disks(target, &room, id, bytes).map_err(Error::Invalid)?;
                 }
@@ -197,13 +193,7 @@ fn check_may_leave(name: &str) -> Result<()> {
 }
 
 /// Checks that a shard has room for a keyspace with this cap and size.
-fn check_room(
-    name: &str,
-    (cap, bytes): (u64, u64),
-    shard: u32,
-    of: &Report,
-    id: u32,
-) -> Result<()> {
+fn check_room(name: &str, cap: u64, bytes: u64, shard: u32, of: &Report, id: u32) -> Result<()> {
     // What is left of an earlier move has its room already.
     let Some(available) = of.available_bytes.filter(|_| counts(of, id).is_none()) else {
         return Ok(());

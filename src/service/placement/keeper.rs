@@ -174,7 +174,7 @@ impl PlacementDriver {
                     {
                         return Ok(());
                     }
-                    if self.router.is_outdated((shard, *cluster), &report, got_at) {
+                    if self.router.is_outdated(shard, *cluster, &report, got_at) {
                         return Ok(());
                     }
                     tracing::warn!(shard, "a new cluster replaces that of another shard");

@@ -24,13 +24,14 @@ use crate::{
 };
 
 impl Router {
-    /// Asks another shard for the changes after a position, or for its present one. It waits so
-    /// long for the first change. `None` if the keyspaces have come here.
+    /// Asks another shard for the changes after a position, or for its present one. The shard waits
+    /// up to `wait` for the first change. `None` if the keyspaces have come here.
     pub(crate) async fn changes_elsewhere(
         &self,
         shard: u32,
         ranges: &[WatchedRange],
-        after: Option<(Position, Duration)>,
+        after: Option<Position>,
+        wait: Duration,
         ctx: Ctx,
     ) -> Result<Option<Changes>> {
         let shards: BTreeSet<u32> = ranges.iter().map(|one| self.shard_of_range(one)).collect();
@@ -41,8 +42,7 @@ impl Router {
                     .into(),
             ));
         }
-        let wait = after.map_or(Duration::ZERO, |(_, wait)| wait);
-        let read = read_changes(ranges, after.map(|(position, _)| position));
+        let read = read_changes(ranges, after);
         let request =
             Request::Changes(pb::ReadChanges { wait_ms: wait.as_millis() as u64, ..read });
         let ctx = Ctx { timeout: ctx.timeout + wait, ..ctx };

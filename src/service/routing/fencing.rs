@@ -105,7 +105,8 @@ impl Router {
     pub(super) async fn choose_report(
         &self,
         shard: u32,
-        (report, link): (Report, Arc<Link>),
+        report: Report,
+        link: Arc<Link>,
         ctx: Ctx,
     ) -> Result<(Report, Arc<Link>)> {
         let admitted = self.admitted(shard);

@@ -269,7 +269,9 @@ impl Router {
         // It is kept for long, so it must not share the memory of the stream.
         let own = |answer: Bytes| decode::<Report>(Bytes::copy_from_slice(&answer));
         let answer = match answer.and_then(|(answer, link)| Ok((own(answer)?, link))) {
-            Ok(first) => Box::pin(self.choose_report(shard, first, ctx.remaining(begun))).await,
+            Ok((report, link)) => {
+                Box::pin(self.choose_report(shard, report, link, ctx.remaining(begun))).await
+            }
             Err(error) => Err(error),
         };
         let configured = self.addresses().remove(&shard).unwrap_or_default();

@@ -41,13 +41,14 @@ impl Router {
     /// predecessor.
     pub(crate) fn is_outdated(
         &self,
-        claimant: (u32, [u8; 16]),
+        shard: u32,
+        cluster: [u8; 16],
         report: &Report,
         got_at: Instant,
     ) -> bool {
         report.recovery_age_ms.is_some_and(|age_ms| {
             let age_ms = age_ms.saturating_add(got_at.elapsed().as_millis() as u64);
-            has_rival(&self.contacts(), claimant, age_ms)
+            has_rival(&self.contacts(), shard, cluster, age_ms)
         })
     }
 
@@ -55,7 +56,7 @@ impl Router {
     /// before the question. The leader gives up if the check fails.
     pub(crate) fn check_takeover(&self, report: &Report, age_ms: Option<u64>) -> Result<()> {
         let Some((own, age_ms)) = self.own_cluster().zip(age_ms) else { return Ok(()) };
-        if !has_rival(&report.contacts, (self.number, own.0), age_ms) {
+        if !has_rival(&report.contacts, self.number, own.0, age_ms) {
             return Ok(());
         }
         if self.node()?.is_leader() && self.recovery_age_ms().is_some() {
@@ -85,7 +86,7 @@ impl Router {
 }
 
 /// Whether another cluster of a shard has served within the last `age_ms`.
-fn has_rival(contacts: &[Contact], (shard, cluster): (u32, [u8; 16]), age_ms: u64) -> bool {
+fn has_rival(contacts: &[Contact], shard: u32, cluster: [u8; 16], age_ms: u64) -> bool {
     contacts.iter().any(|contact| {
         contact.shard == shard && contact.cluster[..] != cluster && contact.age_ms < age_ms
     })

@@ -55,7 +55,7 @@ pub(crate) fn tracking<'a>(
                 (caching.options, caching.reads, caching.is_chosen) = (options, reads, false);
             }
             None => {
-                let caching = Caching::new(tracking, client.peer.id, (options, reads), notified);
+                let caching = Caching::new(tracking, client.peer.id, options, reads, notified);
                 client.caching = Some(Box::new(caching));
             }
         }

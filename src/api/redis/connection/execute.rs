@@ -7,6 +7,7 @@ use crate::{
         execution::remote::{
             message::{Origin, RemoteCommand},
             queue::{CommandOrReply, LeaderCommands},
+            send::PartitionCommands,
         },
         planning::plan::Plan,
         protocol::reply::Reply,
@@ -133,8 +134,10 @@ impl Handler<'_> {
         }
         self.has_executed = true;
         self.timer.start();
-        let (places, pieces): (Vec<_>, Vec<_>) =
-            pieces.into_iter().map(|one| (one.places, (one.partition, one.commands))).unzip();
+        let split = |LeaderCommands { places, partition, commands, .. }| {
+            (places, PartitionCommands { partition, commands })
+        };
+        let (places, pieces): (Vec<_>, Vec<_>) = pieces.into_iter().map(split).unzip();
         let done = match self.wire.is_over() {
             true => places.iter().map(|_| Err(unread())).collect(),
             false => self.client.run_batched(pieces, &[]).await,

@@ -98,8 +98,9 @@ pub(crate) fn plan(
             || !client.node.frontend.all_have_level(client.keyspace(), METERED_LEVEL)
     });
     if let Some(packed) = packed {
-        let runs: Vec<(_, Arc<[Bytes]>)> =
-            packed.runs.into_iter().map(|(place, run)| (place, run.into())).collect();
+        let runs = packed.runs.into_iter();
+        let runs: Vec<_> =
+            runs.map(|(index, commands)| SharedRun { index, commands: commands.into() }).collect();
         remote = interleave(remote, &runs, RemoteStep::Packed);
         steps = interleave(steps, &runs, PreparedCommand::Packed);
     }
@@ -121,17 +122,20 @@ pub(crate) fn plan(
     })
 }
 
-/// Puts each run of packed commands before the step at its place.
-fn interleave<T>(
-    steps: Vec<T>,
-    runs: &[(usize, Arc<[Bytes]>)],
-    packed: fn(Arc<[Bytes]>) -> T,
-) -> Vec<T> {
+/// A run of packed commands, which the steps for this node and for another one share.
+struct SharedRun {
+    /// The index of the step that follows the run.
+    index: usize,
+    commands: Arc<[Bytes]>,
+}
+
+/// Puts each run of packed commands before the step at its index.
+fn interleave<T>(steps: Vec<T>, runs: &[SharedRun], packed: fn(Arc<[Bytes]>) -> T) -> Vec<T> {
     let (mut all, mut steps, mut done) = (Vec::new(), steps.into_iter(), 0);
-    for (place, run) in runs {
-        all.extend(steps.by_ref().take(place - done));
-        all.push(packed(Arc::clone(run)));
-        done = *place;
+    for SharedRun { index, commands } in runs {
+        all.extend(steps.by_ref().take(index - done));
+        all.push(packed(Arc::clone(commands)));
+        done = *index;
     }
     all.extend(steps);
     all

@@ -14,6 +14,7 @@ use crate::{
         node::{catalog::Catalog, costs::CostClass, library::Library, script_cache::split_keys},
         planning::command::Source,
         protocol::{arguments::Arguments, reply::Reply},
+        scripting::stored_libraries::LibraryVersion,
         session::client::Client,
     },
     service::Consistency,
@@ -25,7 +26,7 @@ const NOT_FOUND: &str = "ERR Function not found";
 /// versions, which saves the round trip of a read.
 pub(crate) struct CachedCall {
     words: Vec<Bytes>,
-    libraries: Vec<(Bytes, u64)>,
+    libraries: Vec<LibraryVersion>,
 }
 
 impl CachedCall {
@@ -40,7 +41,10 @@ impl CachedCall {
         let catalog = is_possible.then(|| Catalog::cached_for_calls(client))??;
         let words = translate(client, &catalog, arguments).ok()?;
         let is_long = client.node.costs.is_expensive(CostClass::of(client.role(), &words));
-        let libraries = catalog.values.iter().map(|one| (one.key.clone(), one.version)).collect();
+        let values = catalog.values.iter();
+        let libraries = values
+            .map(|one| LibraryVersion { key: one.key.clone(), version: one.version })
+            .collect();
         (table::may_write(&words) && !is_long).then_some(Self { words, libraries })
     }
 

@@ -46,19 +46,27 @@ fn keys_of(owners: &[String]) -> impl Iterator<Item = Bytes> {
     owners.iter().map(|role| key_of(role)).chain([Bytes::from_static(SHARED_KEY)])
 }
 
+/// The version of a value of [`KEYSPACE`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LibraryVersion {
+    pub(crate) key: Bytes,
+    /// 0 if the key does not exist.
+    pub(crate) version: u64,
+}
+
 /// Whether the values with libraries have these versions. False if this shard cannot tell.
 pub(crate) async fn are_current(
     node: &Node,
-    versions: &[(Bytes, u64)],
+    versions: &[LibraryVersion],
     consistency: Consistency,
     ctx: Ctx,
 ) -> bool {
     let name = FUNCTIONS_KEYSPACE.to_owned().try_into().ok();
     let Some(name) = name.filter(|_| node.frontend.has_all_keyspaces()) else { return false };
-    let keys: Vec<_> = versions.iter().map(|(key, _)| key.clone()).collect();
+    let keys: Vec<_> = versions.iter().map(|value| value.key.clone()).collect();
     node.frontend.heads(&name, &keys, consistency, ctx).await.is_ok_and(|heads| {
         let found = heads.iter().map(|head| head.as_ref().map_or(0, |head| head.version));
-        found.eq(versions.iter().map(|(_, version)| *version))
+        found.eq(versions.iter().map(|value| value.version))
     })
 }
 

@@ -11,6 +11,7 @@ use crate::{
             reply::{Reply, Version},
             words::{pack_words, unpack_words},
         },
+        scripting::stored_libraries::LibraryVersion,
         session::remote_replies::{REPLY, unpack},
     },
     error::Error,
@@ -221,14 +222,14 @@ pub(crate) struct RemoteCommands {
     pub(crate) is_monitored: bool,
     /// The commands run only if the values with libraries still have these versions. A leader
     /// below [`LIBRARIES_LEVEL`] would ignore that.
-    pub(crate) libraries: Vec<(Bytes, u64)>,
+    pub(crate) libraries: Vec<LibraryVersion>,
     pub(crate) commands: Vec<RemoteCommand>,
 }
 
 /// The fields of a message, without copies.
 impl RemoteCommands {
     pub(crate) fn encode(&self) -> Bytes {
-        let library = |(key, version): &(Bytes, u64)| {
+        let library = |LibraryVersion { key, version }: &LibraryVersion| {
             (LIBRARIES, [&version.to_le_bytes(), &key[..]].concat().into())
         };
         let commands = self.commands.iter().map(|one| one.encode(self.version));
@@ -263,7 +264,8 @@ impl RemoteCommands {
                 IS_MONITORED => found.is_monitored = true,
                 LIBRARIES => {
                     let (version, key) = value.split_first_chunk()?;
-                    found.libraries.push((value.slice_ref(key), u64::from_le_bytes(*version)));
+                    let (key, version) = (value.slice_ref(key), u64::from_le_bytes(*version));
+                    found.libraries.push(LibraryVersion { key, version });
                 }
                 COMMAND | STEP | TRANSACTION => {
                     found.commands.push(RemoteCommand::decode(name, &value)?);
@@ -296,7 +298,10 @@ mod tests {
             version: Version::Three,
             names_written: true,
             is_monitored: true,
-            libraries: vec![("libraries".into(), 7), ("role:data".into(), 0)],
+            libraries: vec![
+                LibraryVersion { key: "libraries".into(), version: 7 },
+                LibraryVersion { key: "role:data".into(), version: 0 },
+            ],
             commands: vec![
                 RemoteCommand::One(words("append key value")),
                 RemoteCommand::One(script(true)),

@@ -23,7 +23,7 @@ use crate::{
         node::{Node, costs::CHEAP},
         planning::{command::Run, plan::Plan},
         protocol::{databases::database_of_keyspace, reply::Reply},
-        scripting::stored_libraries,
+        scripting::stored_libraries::{self, LibraryVersion},
         session::caller::{Caller, ReadModifyWrite, ScriptCalls},
     },
     error::{Error, Result},
@@ -81,7 +81,7 @@ async fn run(
     // Nearly always there is only one keyspace.
     let mut queues: Vec<(KeyspaceName, Vec<usize>, Vec<QueuedTxn>)> = Vec::new();
     let (mut libraries, mut callers) = (Vec::new(), Vec::new());
-    let are_current = async |libraries: &[(Bytes, u64)], consistency| {
+    let are_current = async |libraries: &[LibraryVersion], consistency| {
         let ctx = Ctx::within(deadline.saturating_duration_since(Instant::now()));
         Box::pin(stored_libraries::are_current(&node, libraries, consistency, ctx)).await
     };

@@ -21,6 +21,7 @@ use crate::{
         node::costs::CostClass,
         planning::command::Run,
         protocol::reply::Reply,
+        scripting::stored_libraries::LibraryVersion,
         session::{caller::ReadModifyWrite, client::Client},
     },
     error::{Error, Result},
@@ -35,6 +36,12 @@ threshold! {
     /// A command runs solo if the client's node has added more to it: watched fields, the replies
     /// of INFO, or the text of a function.
     const MAX_ADDED_BYTES = 256 * 1024, at least 64;
+}
+
+/// Commands for the leader that has a partition.
+pub(crate) struct PartitionCommands {
+    pub(crate) partition: u8,
+    pub(crate) commands: Vec<RemoteCommand>,
 }
 
 impl Origin<'_> {
@@ -75,13 +82,13 @@ impl Client {
     /// unless the `libraries` are [current](RemoteCommands::libraries).
     pub(crate) async fn run_batched(
         &mut self,
-        pieces: Vec<(u8, Vec<RemoteCommand>)>,
-        libraries: &[(Bytes, u64)],
+        pieces: Vec<PartitionCommands>,
+        libraries: &[LibraryVersion],
     ) -> Vec<Result<RemoteReplies>> {
         // They may read any field of a watched hash.
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (begun, this) = (Instant::now(), &*self);
-        let send = async |(partition, commands): (u8, Vec<RemoteCommand>)| {
+        let send = async |PartitionCommands { partition, commands }: PartitionCommands| {
             let classes: Vec<_> =
                 commands.iter().map(|command| CostClass::of_remote(this.role(), command)).collect();
             let is_expensive = Shortcut::Lanes.is_on()
@@ -119,9 +126,10 @@ impl Client {
     pub(crate) async fn try_batched_with(
         &mut self,
         command: RemoteCommand,
-        libraries: &[(Bytes, u64)],
+        libraries: &[LibraryVersion],
     ) -> Result<Option<Bytes>> {
-        let pieces = vec![(command.reach().partitions().first().unwrap_or(0), vec![command])];
+        let partition = command.reach().partitions().first().unwrap_or(0);
+        let pieces = vec![PartitionCommands { partition, commands: vec![command] }];
         let mut done = Box::pin(self.run_batched(pieces, libraries)).await;
         Ok(done.pop().ok_or_else(wrong_answer)??.replies.pop())
     }

@@ -38,7 +38,8 @@ impl Caching {
     pub(crate) fn new(
         tracking: Arc<Tracking>,
         id: u64,
-        (options, reads): (TrackingOptions, CachedReads),
+        options: TrackingOptions,
+        reads: CachedReads,
         notified: Arc<()>,
     ) -> Self {
         let (is_chosen, reads_locally, _notified) = (false, false, notified);

@@ -45,7 +45,11 @@ const MAX_TRIES: usize = 64;
 const MAX_NOTIFIED: usize = 2000;
 
 /// A key with the number of its database.
-type TrackedKey = (u32, Bytes);
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct TrackedKey {
+    database: u32,
+    key: Bytes,
+}
 
 /// The keyspace of a database.
 pub(crate) fn keyspace_name(database: u32) -> String {
@@ -125,7 +129,7 @@ pub(crate) struct WrittenKey {
 
 impl Tracker {
     /// Tells the client that a key has changed.
-    fn notify(&self, access: &Access, (database, key): &TrackedKey, revision: u64) {
+    fn notify(&self, access: &Access, TrackedKey { database, key }: &TrackedKey, revision: u64) {
         let recipient = self.options.recipient(&self.peer);
         if recipient.is_gone() {
             return self.peer.invalidations.push_lost_target(recipient.id);
@@ -149,7 +153,7 @@ impl Tracker {
     fn knows(
         &self,
         id: u64,
-        (_, key): &TrackedKey,
+        TrackedKey { key, .. }: &TrackedKey,
         revision: u64,
         notified: u64,
         author: Author,
@@ -210,11 +214,11 @@ impl Table {
             held.give_back((before - all.len()) * READER_BYTES);
             if all.is_empty() {
                 readers.remove(key);
-                held.give_back(KEY_BYTES + key.1.len());
+                held.give_back(KEY_BYTES + key.key.len());
             }
         }
         for (prefix, ids) in prefixes.iter() {
-            if key.1.starts_with(prefix) && !matches!(author, Author::Table) {
+            if key.key.starts_with(prefix) && !matches!(author, Author::Table) {
                 ids.iter().for_each(|id| _ = notify(*id, false));
                 has_any = true;
             }
@@ -332,7 +336,7 @@ impl Tracking {
                 continue;
             }
             count += 1;
-            let (length, key) = (key.len(), (database, key));
+            let (length, key) = (key.len(), TrackedKey { database, key });
             tracker.reading.insert(key.clone());
             let all = readers.entry(key).or_default();
             if all.is_empty() {
@@ -361,7 +365,7 @@ impl Tracking {
     pub(crate) fn wrote(&self, id: u64, database: u32, keys: Vec<WrittenKey>, revision: u64) {
         let mut table = self.lock();
         for WrittenKey { key, version } in keys {
-            let key = (database, Bytes::copy_from_slice(&key));
+            let key = TrackedKey { database, key: Bytes::copy_from_slice(&key) };
             let (revision, author) =
                 (version.unwrap_or(revision), Author::Client(id, version.is_some()));
             table.notify(&self.access, &key, revision, author);
@@ -373,7 +377,7 @@ impl Tracking {
         if !self.is_active() {
             return;
         }
-        let key = (database, Bytes::copy_from_slice(change.key()));
+        let key = TrackedKey { database, key: Bytes::copy_from_slice(change.key()) };
         let author = match change.cause() {
             Cause::Cleared => return self.changed_all(),
             Cause::Set | Cause::Touched | Cause::Deleted => Author::Anyone,
@@ -394,7 +398,7 @@ impl Tracking {
         }
         // The writers of the latest changes may still be about to report them.
         let Table { notified, databases: followed, .. } = &mut *table;
-        notified.retain(|(database, key), notified| {
+        notified.retain(|TrackedKey { database, key }, notified| {
             if !followed.get(database).is_some_and(|followed| is_in(*followed, key)) {
                 return false;
             }
@@ -538,7 +542,7 @@ mod tests {
         tracking.reads(&waiting, 0, &keys("a", 20_000));
         tracking.lock().hand = None;
         tracking.reads(&next, 0, &keys("b", 100));
-        let last_seen = tracking.lock().hand.clone().unwrap().1;
+        let last_seen = tracking.lock().hand.clone().unwrap().key;
         assert!(last_seen < "a00200", "{last_seen:?}");
     }
 
