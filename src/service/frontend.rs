@@ -16,9 +16,9 @@ use super::{
     BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart,
     cross_shard::reads::{ReadAnywhere, ValueAllowance},
     operations::scan_views::ScanViews,
-    queries::{TypedAnswer, TypedQuery, ask, typed},
+    queries::{GetValues, TypedAnswer, TypedQuery, Values, ask, typed},
     request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, ReadScope, Write},
-    response::{accepted, wrong_answer},
+    response::{accepted, only, wrong_answer},
     route,
     txn::{batch_queues::BatchQueues, retry_queue::RetryQueues},
 };
@@ -27,8 +27,8 @@ use crate::{
     error::{Bounded, Error, Rejection, Result},
     observe::{Limit, Metrics},
     state::{
-        Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Found, Operation, Outcome, Query,
-        ValueLimit, Versioned, WriteNumber, database_id, is_database,
+        Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Query, ValueLimit,
+        Versioned, WriteNumber, database_id, is_database,
     },
     time::UnixMillis,
 };
@@ -307,17 +307,18 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Frontend::read`].
-    pub async fn read_at_call(
+    pub async fn read_at_call<Q: TypedQuery>(
         &self,
         name: &KeyspaceName,
-        query: impl Fn(u32) -> Query,
+        query: impl Fn(u32) -> Q,
         ctx: Ctx,
-    ) -> Result<Answer> {
+    ) -> Result<TypedAnswer<Q::Response>> {
+        let query = move |id| query(id).into_query();
         let read = self.cache.read_at_call(query(self.keyspace(name, ctx).await?), ctx).await;
         if !read.as_ref().is_err_and(is_no_keyspace) {
-            return read;
+            return typed::<Q>(read?);
         }
-        Ok(self.read(name, query, Consistency::Linearizable, ctx).await?.1)
+        typed::<Q>(self.read(name, query, Consistency::Linearizable, ctx).await?.1)
     }
 
     /// The number of a keyspace.
@@ -337,10 +338,10 @@ impl Frontend {
     /// As [`Frontend::read`].
     pub async fn get(&self, read: Read, ctx: Ctx) -> Result<GetResult> {
         let Read { keyspace, key, consistency, .. } = read;
-        let query = |keyspace| Query::Get { keyspace, keys: vec![key.clone()] };
+        let query = |keyspace| GetValues { keyspace, keys: vec![key.clone()] };
         let (begun, mut left) = (Instant::now(), ctx);
         let read = route!(
-            self.read(&keyspace, query, consistency, left).await.map(ReadAnywhere::Here),
+            self.read_typed(&keyspace, query, consistency, left).await.map(ReadAnywhere::Here),
             shard => {
                 let one = (key.clone(), None, ValuePart::Whole).into();
                 let (of, reads) = (ReadScope { keyspace: &keyspace, consistency }, [&one]);
@@ -357,10 +358,8 @@ impl Frontend {
             ReadAnywhere::Here(read) => read,
             ReadAnywhere::Elsewhere(done) => return got_elsewhere(done),
         };
-        let Answer { revision, clock, found } = answer;
-        let Found::Values { values, elements, .. } = found else { return Err(wrong_answer()) };
-        let Some(found) = values.into_iter().next() else { return Err(wrong_answer()) };
-        let found = found.map(|found| found.whole(elements.get(&0)));
+        let TypedAnswer { revision, clock, found: Values { values, elements } } = answer;
+        let found = only(values)?.map(|found| found.whole(elements.get(&0)));
         Ok(self.got(keyspace, revision, clock, found))
     }
 

@@ -16,7 +16,7 @@ use crate::{
         atomic_read::KeyRead,
         consistency_of, freshness,
         operations::batch::Operations,
-        queries::{GetLease, TypedAnswer},
+        queries::{GetLease, GetValues, TypedAnswer, Values},
         read_too_large,
         request::{ReadScope, head},
         route,
@@ -27,8 +27,7 @@ use crate::{
         wrong_answer,
     },
     state::{
-        Answer, Applied, Found, LeaseKind, MAX_BATCH_BYTES, MAX_QUERY_KEYS, Outcome, Query,
-        TxnOperation, Versioned,
+        Applied, LeaseKind, MAX_BATCH_BYTES, MAX_QUERY_KEYS, Outcome, TxnOperation, Versioned,
         codec::{decode_txn_operation, encode_applied, encode_txn_operation},
     },
     time::UnixMillis,
@@ -36,7 +35,7 @@ use crate::{
 
 /// The answer to a read of keys, from whichever shard has them.
 pub(crate) enum ReadAnywhere {
-    Here((u32, Answer)),
+    Here((u32, TypedAnswer<Values>)),
     Elsewhere(BatchResult),
 }
 
@@ -136,9 +135,8 @@ fn done_of(answer: pb::ReadAnswer) -> (BatchResult, usize) {
     )
 }
 
-fn heads_in(answer: Answer) -> Result<Vec<Option<Versioned>>> {
-    let Found::Values { values, .. } = answer.found else { return Err(wrong_answer()) };
-    Ok(values.into_iter().map(|found| found.map(head)).collect())
+fn heads_in(found: Values) -> Vec<Option<Versioned>> {
+    found.values.into_iter().map(|found| found.map(head)).collect()
 }
 
 fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
@@ -270,10 +268,10 @@ impl Frontend {
     ) -> Result<Vec<Option<Versioned>>> {
         let (begun, mut all) = (Instant::now(), Vec::with_capacity(keys.len()));
         for keys in keys.chunks(MAX_QUERY_KEYS) {
-            let query = |keyspace| Query::Get { keyspace, keys: keys.to_vec() };
-            let here = || self.read(keyspace, query, consistency, ctx.remaining(begun));
+            let query = |keyspace| GetValues { keyspace, keys: keys.to_vec() };
+            let here = || self.read_typed(keyspace, query, consistency, ctx.remaining(begun));
             all.extend(route!(
-                here().await.and_then(|(_, answer)| heads_in(answer)),
+                here().await.map(|(_, answer)| heads_in(answer.found)),
                 shard => {
                     let request = heads_request(keyspace, consistency, keys);
                     let answer = self.forward(shard, &request, Repeat::Safe, ctx.remaining(begun));

@@ -16,7 +16,7 @@ use crate::{
     },
     error::{Error, Result},
     proto::link::{StreamWait, redis_command::Work as Wanted},
-    service::{CheckedTxn, Owner, Reach, Routable, run_anywhere, wrong_outcome},
+    service::{CheckedTxn, Owner, Reach, Routable, outcomes::typed, run_anywhere, wrong_outcome},
     state::{
         Applied, Operation, Outcome, Summary, Take, ValueType, Versioned,
         codec::{decode_applied, encode_applied},
@@ -130,12 +130,11 @@ impl ManyKeys {
         let words = run_anywhere(pop).await?;
         let [key, applied] = &words[..] else { return Ok(None) };
         match decode_applied(applied.clone()).map_err(|_| wrong_outcome(None))?.outcome {
-            Outcome::Collection(picked) => {
-                let revision = client.written();
+            Outcome::Rejected(rejection) => Err(rejection.into()),
+            outcome => {
+                let (revision, picked) = (client.written(), typed(outcome)?);
                 Ok(Some(writer.taken(key.clone(), self.value_type, &self.take, revision, picked)))
             }
-            Outcome::Rejected(rejection) => Err(rejection.into()),
-            _ => Err(wrong_outcome(None)),
         }
     }
 }

@@ -22,8 +22,11 @@ use crate::{
         values::{group_reads::GroupRead, stream_entries::last},
     },
     error::{Error, Rejection, Result},
-    service::{Consistency, Ctx, wrong_answer},
-    state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned},
+    service::{
+        Consistency, Ctx,
+        queries::{GetValues, Values},
+    },
+    state::{EntryId, Summary, Take, ValueType, Versioned},
 };
 
 /// The reply to a blocked client, and the elements that were popped for it.
@@ -70,12 +73,10 @@ fn bytes_of(head: &Versioned) -> u32 {
 }
 
 /// The values in an answer, and their elements if they have some.
-fn values_of(answer: Answer) -> Result<Vec<(Option<Versioned>, Option<Collection>)>> {
-    let state::Found::Values { values, mut elements, .. } = answer.found else {
-        return Err(wrong_answer());
-    };
+fn values_of(found: Values) -> Vec<(Option<Versioned>, Option<Collection>)> {
+    let Values { values, mut elements } = found;
     let with_elements = |(at, value)| (value, elements.remove(&at).map(Collection::from));
-    Ok(values.into_iter().enumerate().map(with_elements).collect())
+    values.into_iter().enumerate().map(with_elements).collect()
 }
 
 impl Client {
@@ -99,9 +100,9 @@ impl Client {
         // An entry that is added meanwhile is a later one.
         let found = match self.own_consistency() {
             Consistency::Linearizable => {
-                let query = |keyspace| Query::Get { keyspace, keys: wait.keys.clone() };
+                let query = |keyspace| GetValues { keyspace, keys: wait.keys.clone() };
                 let read = self.node.frontend.read_at_call(&self.keyspace, query, self.ctx());
-                values_of(read.await?)?
+                values_of(read.await?.found)
             }
             other => self.values(&wait.keys, other).await?,
         };
@@ -119,9 +120,9 @@ impl Client {
         keys: &[Bytes],
         consistency: Consistency,
     ) -> Result<Vec<(Option<Versioned>, Option<Collection>)>> {
-        let query = |keyspace| Query::Get { keyspace, keys: keys.to_vec() };
-        let read = self.node.frontend.read(&self.keyspace, query, consistency, self.ctx()).await;
-        values_of(read?.1)
+        let query = |keyspace| GetValues { keyspace, keys: keys.to_vec() };
+        let read = self.node.frontend.read_typed(&self.keyspace, query, consistency, self.ctx());
+        Ok(values_of(read.await?.1.found))
     }
 
     /// Takes elements of the first key that has more than older clients wait for, or reads entries.

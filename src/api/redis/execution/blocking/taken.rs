@@ -15,7 +15,7 @@ use super::guards::Guards;
 use crate::{
     api::redis::node::{Node, messages::tracking::WrittenKey},
     error::{Error, Rejection, Result},
-    service::{Ctx, KeyspaceName, Write, is_disk_full, wrong_outcome},
+    service::{Ctx, KeyspaceName, Write, is_disk_full, outcomes::typed},
     state::{
         ANY_ELEMENT_ROOM, CollectionResult, Edit, End, Operation, Outcome, ScoreRule, Take,
         ValueType,
@@ -106,8 +106,7 @@ impl Writer {
         let mut operation = Operation::Take { key: key.clone(), value_type, take: take.clone() };
         let (revision, picked) = loop {
             match self.write(operation.clone(), &guards, self.ctx).await {
-                Ok(Some((revision, Outcome::Collection(picked)))) => break (revision, picked),
-                Ok(Some(_)) => return Err(wrong_outcome(None)),
+                Ok(Some((revision, outcome))) => break (revision, typed(outcome)?),
                 Ok(None) => return Ok(None),
                 Err(error @ Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
                     operation = operation.with_room(ANY_ELEMENT_ROOM).ok_or(error)?;

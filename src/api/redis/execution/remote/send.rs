@@ -27,7 +27,7 @@ use crate::{
     error::{Error, Result},
     observe::RedisRoute,
     proto::link::redis_command::Work as Wanted,
-    service::{Owner, Reach, Routable, TxnResult, run_anywhere, wrong_answer},
+    service::{Owner, Reach, Routable, TxnResult, only, run_anywhere},
     shortcuts::Shortcut,
     threshold,
 };
@@ -130,8 +130,8 @@ impl Client {
     ) -> Result<Option<Bytes>> {
         let partition = command.reach().partitions().first().unwrap_or(0);
         let pieces = vec![PartitionCommands { partition, commands: vec![command] }];
-        let mut done = Box::pin(self.run_batched(pieces, libraries)).await;
-        Ok(done.pop().ok_or_else(wrong_answer)??.replies.pop())
+        let done = Box::pin(self.run_batched(pieces, libraries)).await;
+        Ok(only(done)??.replies.pop())
     }
 
     pub(super) fn message(&self, commands: Vec<RemoteCommand>) -> RemoteCommands {
