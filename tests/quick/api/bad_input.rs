@@ -7,7 +7,11 @@ use larder::state::{MAX_KEY_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES};
 use tonic::{Code, Request, Status, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 
-use super::support::{Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{Server, verdict},
+};
 
 /// One bad request: its name, the request, and words that the error message must contain.
 struct Case {
@@ -587,7 +591,7 @@ fn keyspaces() -> Vec<Case> {
     ]
 }
 
-async fn send(server: &Server, bad: Bad) -> Result<String, Status> {
+async fn send(server: &Ports, bad: Bad) -> Result<String, Status> {
     fn show<T: std::fmt::Debug>(answer: tonic::Response<T>) -> String {
         format!("{:?}", answer.into_inner())
     }
@@ -653,14 +657,14 @@ async fn invalid_requests_are_refused_and_change_nothing() {
 
 #[tokio::test]
 async fn a_write_rejected_by_the_state_is_a_failed_precondition() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     client.set(set()).await.unwrap();
     client
         .set(pb::SetRequest { key: "max".into(), value: "9223372036854775807".into(), ..set() })
         .await
         .unwrap();
-    let revision = server.cache.revision();
+    let revision = server.revision();
     let absent = pb::SetRequest { condition: condition(Wire::IfAbsent(true)), ..set() };
     let at_nine = pb::DeleteRequest { if_version: 9, ..delete() };
     let past = pb::IncrementRequest { key: "max".into(), ..increment() };
@@ -676,7 +680,7 @@ async fn a_write_rejected_by_the_state_is_a_failed_precondition() {
         );
         assert!(status.message().contains(word), "{status:?}");
     }
-    assert_eq!(server.cache.revision(), revision);
+    assert_eq!(server.revision(), revision);
     server.stop().await;
 }
 
@@ -719,7 +723,7 @@ async fn a_wrong_message_type_and_an_unknown_method_get_a_clear_error() {
 
 #[tokio::test]
 async fn a_deadline_that_cannot_be_read_is_refused() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut request = Request::new(set());
     request.metadata_mut().insert("grpc-timeout", "soon".parse().unwrap());
     let status = server.cache_client().set(request).await.unwrap_err();
@@ -731,7 +735,7 @@ async fn a_deadline_that_cannot_be_read_is_refused() {
 #[tokio::test]
 async fn other_protocols_and_noise_end_their_connection_and_nothing_else() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let server = Server::start().await;
+    let server = Node::start().await;
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let noise: Vec<u8> =
         (0..4096_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8).collect();

@@ -9,7 +9,11 @@ use larder::proto::v1::{
 use larder::state::MAX_VALUE_BYTES;
 use tonic::Code;
 
-use super::support::{CLUSTER_ID, Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{Server, verdict},
+};
 
 fn set(key: &'static str, value: &'static str) -> Op {
     Op::Set(pb::SetRequest { key: key.into(), value: value.into(), ..Default::default() })
@@ -27,9 +31,9 @@ fn batch(operations: impl IntoIterator<Item = Op>) -> pb::BatchRequest {
     pb::BatchRequest { operations, ..Default::default() }
 }
 
-async fn send(server: &Server, operations: impl IntoIterator<Item = Op>) -> Vec<Res> {
+async fn send(server: &Ports, operations: impl IntoIterator<Item = Op>) -> Vec<Res> {
     let answer = server.cache_client().batch(batch(operations)).await.unwrap().into_inner();
-    assert_eq!(answer.header.unwrap().cluster_id, CLUSTER_ID);
+    assert_eq!(answer.header.unwrap().cluster_id, server.cluster_id());
     answer.results.into_iter().map(|result| result.result.unwrap()).collect()
 }
 
@@ -132,7 +136,7 @@ async fn an_unknown_outcome_affects_its_run_and_none_after_it() {
 
 #[tokio::test]
 async fn reads_past_the_bytes_of_an_answer_are_refused_in_place() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let large = pb::SetRequest {
         key: "large".into(),
         value: vec![1; MAX_VALUE_BYTES].into(),
@@ -159,7 +163,7 @@ async fn reads_past_the_bytes_of_an_answer_are_refused_in_place() {
 #[tokio::test]
 async fn what_the_writes_of_a_batch_remove_fits_into_its_answer() {
     const JOBS: usize = 250;
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut client, r#type) = (server.cache_client(), pb::ElementsType::List.into());
     let lists = ["a", "b", "c", "d"];
     for key in lists {

@@ -12,7 +12,11 @@ use larder::{
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code, transport::Channel};
 
-use super::support::{Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{Server, verdict},
+};
 
 type Refusal = (Code, String, String);
 
@@ -21,18 +25,18 @@ fn fill(key: &'static str, refresh_ms: i64) -> pb::GetRequest {
     pb::GetRequest { key: key.into(), fill, ..Default::default() }
 }
 
-async fn get(server: &Server, request: pb::GetRequest) -> pb::GetResponse {
+async fn get(server: &Ports, request: pb::GetRequest) -> pb::GetResponse {
     server.cache_client().get(request).await.unwrap().into_inner()
 }
 
 /// Gets a key in the background. The answer comes once another client has filled it.
-fn waiting(server: &Server, key: &'static str) -> JoinHandle<pb::GetResponse> {
+fn waiting(server: &Ports, key: &'static str) -> JoinHandle<pb::GetResponse> {
     let mut client = server.cache_client();
     tokio::spawn(async move { client.get(fill(key, 0)).await.unwrap().into_inner() })
 }
 
 async fn set(
-    server: &Server,
+    server: &Ports,
     key: &'static str,
     token: u64,
     ttl_ms: Option<i64>,
@@ -48,7 +52,7 @@ fn refused(verdict: Result<(), Refusal>) -> String {
     verdict.unwrap_err().1
 }
 
-fn locks(server: &Server) -> LocksClient<Channel> {
+fn locks(server: &Ports) -> LocksClient<Channel> {
     LocksClient::new(server.channel())
 }
 
@@ -56,19 +60,19 @@ fn lock(wait_ms: i64, token: u64) -> pb::LockRequest {
     pb::LockRequest { name: "job".into(), ttl_ms: 1000, wait_ms, token, ..Default::default() }
 }
 
-async fn take(server: &Server, request: pb::LockRequest) -> Result<(bool, u64), String> {
+async fn take(server: &Ports, request: pb::LockRequest) -> Result<(bool, u64), String> {
     let taken = locks(server).lock(request).await.map(|answer| answer.into_inner());
     taken.map(|answer| (answer.held, answer.token)).map_err(|status| verdict(&status).1)
 }
 
-async fn unlock(server: &Server, token: u64) -> Result<(), String> {
+async fn unlock(server: &Ports, token: u64) -> Result<(), String> {
     let request = pb::UnlockRequest { name: "job".into(), token, ..Default::default() };
     locks(server).unlock(request).await.map(drop).map_err(|status| verdict(&status).1)
 }
 
 #[tokio::test]
 async fn one_caller_fills_a_missing_key_and_the_others_wait() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let token = get(&server, fill("k", 0)).await.fill_token;
     assert_ne!(token, 0);
     let others: Vec<_> = (0..50).map(|_| waiting(&server, "k")).collect();
@@ -84,10 +88,10 @@ async fn one_caller_fills_a_missing_key_and_the_others_wait() {
 
 #[tokio::test]
 async fn a_caller_that_is_too_slow_loses_its_token_to_the_next() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let late = get(&server, fill("k", 0)).await.fill_token;
     let next = waiting(&server, "k");
-    server.cache.pass(1000);
+    server.pass(1000).await;
     let next = next.await.unwrap();
     assert!(!next.found && next.fill_token > late);
     assert_eq!(refused(set(&server, "k", late, None).await), "NOT_HELD");
@@ -101,7 +105,7 @@ async fn a_caller_that_is_too_slow_loses_its_token_to_the_next() {
 
 #[tokio::test]
 async fn a_lease_is_renewed_and_ended_only_by_its_token() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let keep = async |fill_token, action| {
         let request =
             pb::KeepFillRequest { key: "k".into(), fill_token, action, ..Default::default() };
@@ -111,7 +115,7 @@ async fn a_lease_is_renewed_and_ended_only_by_its_token() {
     let (renew, end) = (Some(Action::LeaseMs(1000)), Some(Action::End(true)));
     let first = get(&server, fill("k", 0)).await.fill_token;
     for _ in 0..3 {
-        server.cache.pass(900);
+        server.pass(900).await;
         keep(first, renew).await.unwrap();
     }
     for invalid in [None, Some(Action::End(false)), Some(Action::LeaseMs(0))] {
@@ -132,7 +136,7 @@ async fn a_lease_is_renewed_and_ended_only_by_its_token() {
 
 #[tokio::test]
 async fn a_deadline_in_the_past_ends_the_fill_of_a_missing_key() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut redis = super::redis::Client::new(&server).await;
     for (command, ends) in [
         ("EXPIRE k 0", true),
@@ -149,10 +153,10 @@ async fn a_deadline_in_the_past_ends_the_fill_of_a_missing_key() {
 
 #[tokio::test]
 async fn one_caller_renews_a_key_that_expires_soon() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     set(&server, "k", 0, Some(100)).await.unwrap();
     assert_eq!(get(&server, fill("k", 50)).await.fill_token, 0, "it is not old yet");
-    server.cache.pass(60);
+    server.pass(60).await;
     let first = get(&server, fill("k", 50)).await;
     assert!(first.found && first.fill_token > 0);
     let second = get(&server, fill("k", 50)).await;
@@ -164,7 +168,7 @@ async fn one_caller_renews_a_key_that_expires_soon() {
 
 #[tokio::test]
 async fn a_lock_goes_from_one_client_to_the_next() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (held, first) = take(&server, lock(0, 0)).await.unwrap();
     assert!(held);
     assert_eq!(take(&server, lock(0, 0)).await.unwrap_err(), "HELD");
@@ -179,7 +183,7 @@ async fn a_lock_goes_from_one_client_to_the_next() {
     assert_eq!(unlock(&server, first).await.unwrap_err(), "NOT_HELD");
     assert_eq!(take(&server, lock(60_000, second)).await, Ok((true, second)));
     // The holder of the lock does not answer any more.
-    server.cache.pass(999);
+    server.pass(999).await;
     let keep = pb::KeepAliveRequest {
         name: "job".into(),
         token: third,
@@ -187,7 +191,7 @@ async fn a_lock_goes_from_one_client_to_the_next() {
         ..Default::default()
     };
     assert!(!locks(&server).keep_alive(keep).await.unwrap().into_inner().held);
-    server.cache.pass(1);
+    server.pass(1).await;
     let waited = waits.await.unwrap();
     assert_eq!((waited.held, waited.token), (true, third));
     assert!(!write_as(&server, second).await, "the write of the late holder");
@@ -196,7 +200,7 @@ async fn a_lock_goes_from_one_client_to_the_next() {
 }
 
 /// Writes on condition of the lock.
-async fn write_as(server: &Server, lock_token: u64) -> bool {
+async fn write_as(server: &Ports, lock_token: u64) -> bool {
     let set = pb::SetRequest { key: "guarded".into(), ..Default::default() };
     let txn = pb::TxnRequest {
         compares: vec![pb::Compare {
@@ -255,8 +259,8 @@ async fn a_client_that_goes_away_after_an_adoption_leaves_the_queue() {
 
 #[tokio::test]
 async fn bad_claims_are_refused_and_change_nothing() {
-    let server = Server::start().await;
-    let before = server.cache.state_hash();
+    let server = Node::start().await;
+    let before = server.state_hash().await;
     let long = "n".repeat(4097);
     for request in [
         pb::LockRequest { name: "".into(), ..lock(0, 0) },
@@ -282,15 +286,15 @@ async fn bad_claims_are_refused_and_change_nothing() {
     let status = server.cache_client().batch(batch).await.unwrap_err();
     assert!(status.message().contains("`fill` is only for a call of Get"), "{status}");
     assert_eq!(take(&server, lock(0, 77)).await.unwrap_err(), "NOT_HELD");
-    assert_eq!(server.cache.revision(), 0);
-    assert_ne!(server.cache.state_hash(), before, "the log has the command with the wrong token");
+    assert_eq!(server.revision(), 0);
+    assert_ne!(server.state_hash().await, before, "the log has the command with the wrong token");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn waiting_calls_leave_room_for_the_call_that_ends_their_wait() {
     use futures::{StreamExt, stream::FuturesUnordered};
-    let server = Server::start().await;
+    let server = Node::start().await;
     let channel = server.channel();
     let mut cache = pb::cache_client::CacheClient::new(channel.clone());
     let token = cache.get(fill("key", 0)).await.unwrap().into_inner().fill_token;

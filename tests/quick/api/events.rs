@@ -10,7 +10,11 @@ use serde_json::Map;
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::support::{Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{Server, verdict},
+};
 
 fn event(node: &str, sequence: u64, time_ms: i64) -> Event {
     Event {
@@ -30,7 +34,7 @@ fn everything() -> pb::EventsRequest {
 }
 
 /// The events as (node, sequence), and the nodes that did not answer.
-async fn told(server: &Server, request: pb::EventsRequest) -> (Vec<(String, u64)>, Vec<String>) {
+async fn told(server: &Ports, request: pb::EventsRequest) -> (Vec<(String, u64)>, Vec<String>) {
     let mut stream = server.cluster_client().events(request).await.unwrap().into_inner();
     let (mut events, mut unanswered) = (Vec::new(), Vec::new());
     while let Some(response) = stream.message().await.unwrap() {
@@ -99,7 +103,7 @@ async fn a_followed_stream_delivers_new_events_and_ends_with_the_node() {
 
 #[tokio::test]
 async fn streams_are_bounded_and_give_their_room_back() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let request = || pb::EventsRequest { follow: true, ..pb::EventsRequest::default() };
     let mut open = Vec::new();
     for _ in 0..16 {

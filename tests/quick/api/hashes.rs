@@ -5,7 +5,7 @@ use bytes::Bytes;
 use larder::proto::v1::{self as pb, ChangeReason, edit_request::Edit};
 use tonic::Code;
 
-use super::support::{Server, verdict};
+use super::{node::Node, ports::Ports, support::verdict};
 
 const HASH: i32 = pb::ElementsType::Hash as i32;
 
@@ -15,7 +15,7 @@ fn name(number: usize) -> Bytes {
 }
 
 /// Sets fields of 1 KB, or removes them.
-async fn edit(server: &Server, fields: std::ops::Range<usize>, sets: bool) -> Option<i64> {
+async fn edit(server: &Ports, fields: std::ops::Range<usize>, sets: bool) -> Option<i64> {
     let element = |number| match sets {
         true => pb::Element { name: name(number), value: vec![b'x'; 1000].into(), score: 0.0 },
         false => pb::Element { value: name(number), ..Default::default() },
@@ -30,12 +30,12 @@ fn names(hash: Option<pb::Hash>) -> Vec<Bytes> {
     hash.unwrap().fields.into_iter().map(|field| field.name).collect()
 }
 
-async fn get(server: &Server) -> Result<Vec<Bytes>, tonic::Status> {
+async fn get(server: &Ports) -> Result<Vec<Bytes>, tonic::Status> {
     let request = pb::GetRequest { key: "jobs".into(), ..Default::default() };
     Ok(names(server.cache_client().get(request).await?.into_inner().hash))
 }
 
-async fn scan(server: &Server, elements: bool) -> Result<Vec<pb::Entry>, tonic::Status> {
+async fn scan(server: &Ports, elements: bool) -> Result<Vec<pb::Entry>, tonic::Status> {
     let request = pb::ScanRequest { elements, ..Default::default() };
     let mut chunks = server.cache_client().scan(request).await?.into_inner();
     let mut entries = Vec::new();
@@ -47,7 +47,7 @@ async fn scan(server: &Server, elements: bool) -> Result<Vec<pb::Entry>, tonic::
 
 #[tokio::test]
 async fn older_clients_read_a_large_hash_in_its_order() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     assert_eq!(edit(&server, 0..500, true).await, Some(500));
     let all: Vec<_> = (0..500).map(name).collect();
     assert_eq!(get(&server).await.unwrap(), all);
@@ -74,7 +74,7 @@ async fn older_clients_read_a_large_hash_in_its_order() {
 
 #[tokio::test]
 async fn a_hash_that_is_written_at_once_keeps_its_order() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let field = |number| pb::Element { name: name(number), ..Default::default() };
     let elements = pb::Elements { r#type: HASH, elements: (0..100).map(field).collect() };
     let elements = Some(elements);
@@ -86,7 +86,7 @@ async fn a_hash_that_is_written_at_once_keeps_its_order() {
 
 #[tokio::test]
 async fn a_hash_above_1_mib_is_read_in_parts() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     for part in 0..3 {
         assert_eq!(edit(&server, part * 1000..(part + 1) * 1000, true).await, Some(1000));
     }

@@ -14,15 +14,15 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::support::Server;
+use super::{node::Node, ports::Ports, support::Server};
 
 /// The status, the headers and the body of a GET.
-async fn fetch(server: &Server, path: &str) -> (u16, String, String) {
+async fn fetch(server: &Ports, path: &str) -> (u16, String, String) {
     fetch_with(server, path, "").await
 }
 
 /// A GET with further headers, each with its line break.
-async fn fetch_with(server: &Server, path: &str, headers: &str) -> (u16, String, String) {
+async fn fetch_with(server: &Ports, path: &str, headers: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(&server.http_address).await.unwrap();
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n{headers}\r\n");
@@ -122,7 +122,7 @@ async fn metrics_show_the_node_as_it_is_when_asked() {
 
 #[tokio::test]
 async fn the_index_names_the_paths_and_other_paths_are_not_found() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (status, _, body) = fetch(&server, "/").await;
     assert_eq!(status, 200);
     for path in ["/livez", "/readyz", "/startupz", "/metrics", "node 0"] {
@@ -142,7 +142,7 @@ fn shows(token: &str) -> String {
 
 #[tokio::test]
 async fn a_browser_gets_the_page_with_a_strict_policy() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (status, head, body) = fetch_with(&server, "/", BROWSER).await;
     assert_eq!(status, 200);
     assert!(body.starts_with("<!doctype html>") && body.ends_with("</html>\n"));
@@ -161,7 +161,7 @@ async fn a_browser_gets_the_page_with_a_strict_policy() {
 
 #[tokio::test]
 async fn the_page_needs_the_tokens_of_the_other_ports() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["the-token-for-data".into()], &["the-token-for-all".into()]);
     for path in ["/", "/status.json", "/events.json"] {
         for token in [String::new(), shows("a-wrong-token")] {
@@ -186,7 +186,7 @@ async fn the_page_needs_the_tokens_of_the_other_ports() {
 
 #[tokio::test]
 async fn who_sees_the_page_without_a_token_can_still_log_in() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["the-token-for-data".into()], &["the-token-for-all".into()]);
     let dir = tempfile::tempdir().unwrap();
     let roles = dir.path().join("roles.toml");

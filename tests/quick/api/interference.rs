@@ -16,7 +16,7 @@ use larder::{
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tonic::{Response, Status, transport::Channel};
 
-use super::support::Server;
+use super::node::Node;
 
 const ROLES: &str = "\
 [roles.anonymous]
@@ -40,20 +40,21 @@ fn is_readable(keyspace: &str, key: &str) -> bool {
 }
 
 /// A node whose unreadable values are made of `secret`.
-async fn node(secret: &str) -> Server {
-    let server = Server::start().await;
+async fn node(secret: &str) -> Node {
+    let server = Node::start().await;
     for (id, keyspace) in ["default", "own", "theirs"].into_iter().enumerate() {
         if id > 0 {
-            server.cache.behind_its_back(Command::new(Operation::CreateKeyspace {
+            let create = Operation::CreateKeyspace {
                 name: keyspace.into(),
                 cap: 0,
                 policy: Policy::AllKeys,
-            }));
+            };
+            server.write(Command::new(create)).await;
         }
         for key in KEYS {
             let value = if is_readable(keyspace, key) { "1" } else { secret };
             let value = bytes::Bytes::from(value.to_owned());
-            server.cache.behind_its_back(Command {
+            let command = Command {
                 keyspace: u32::try_from(id).unwrap(),
                 session: None,
                 number: None,
@@ -71,7 +72,8 @@ async fn node(secret: &str) -> Server {
                         return_previous: false,
                     }
                 },
-            });
+            };
+            server.write(command).await;
         }
     }
     server
@@ -261,6 +263,11 @@ async fn ask(client: &mut CacheClient<Channel>, request: &Request) -> String {
     }
 }
 
+/// An answer without the ids of its cluster and its node, which are random.
+fn anonymous(answer: &str, [cluster, node]: &[String; 2]) -> String {
+    answer.replace(cluster, "").replace(node, "")
+}
+
 /// The requests that two nodes with different secrets answer differently.
 async fn different(roles: Option<&str>, seed: u64) -> Vec<String> {
     let nodes = [node("aaaa").await, node("bbbb").await];
@@ -273,13 +280,15 @@ async fn different(roles: Option<&str>, seed: u64) -> Vec<String> {
             node.access.read_file(file.path()).unwrap();
         }
     }
-    let mut clients = nodes.each_ref().map(Server::cache_client);
+    let mut clients = nodes.each_ref().map(|node| node.cache_client());
+    let ids = nodes.each_ref().map(|node| [node.cluster_id(), node.id().to_string()]);
     let mut random = Random(StdRng::seed_from_u64(seed));
     let (mut found, mut answered) = (Vec::new(), 0);
     for _ in 0..REQUESTS {
         let request = random.request();
         let [one, other] = &mut clients;
-        let (one, other) = (ask(one, &request).await, ask(other, &request).await);
+        let one = anonymous(&ask(one, &request).await, &ids[0]);
+        let other = anonymous(&ask(other, &request).await, &ids[1]);
         answered += usize::from(!one.contains("may not"));
         if one != other {
             found.push(format!("{request:?}\n{one}\n{other}"));
@@ -298,13 +307,14 @@ async fn different(roles: Option<&str>, seed: u64) -> Vec<String> {
 }
 
 /// All entries that the role may not read, straight from the state.
-async fn unreadable(node: &Server) -> Vec<String> {
-    use larder::{service::Cache as _, state::Query};
+async fn unreadable(node: &Node) -> Vec<String> {
+    use larder::state::Query;
     let mut all = Vec::new();
     for (id, name) in [(0, "default"), (2, "theirs")] {
         let keys = KEYS.iter().filter(|key| !is_readable(name, key)).map(|key| (*key).into());
         let query = Query::Get { keyspace: id, keys: keys.collect() };
-        let answer = node.cache.read(query, Default::default(), Default::default()).await.unwrap();
+        let answer =
+            node.cache().read(query, Default::default(), Default::default()).await.unwrap();
         all.push(format!("{:?}", answer.found));
     }
     all

@@ -10,7 +10,11 @@ use larder::{
 };
 use tonic::{Code, Status};
 
-use super::support::{CLUSTER_ID, Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{Server, verdict},
+};
 
 fn refused(status: &Status, code: Code, reason: &str) {
     assert_eq!(verdict(status), (code, reason.into(), "NO".into()), "{status:?}");
@@ -25,14 +29,14 @@ fn get(keyspace: &str, key: &str) -> pb::GetRequest {
     pb::GetRequest { keyspace: keyspace.into(), key: key.to_owned().into(), ..Default::default() }
 }
 
-async fn create(server: &Server, name: &str, cap_bytes: u64) -> Result<(), Status> {
+async fn create(server: &Ports, name: &str, cap_bytes: u64) -> Result<(), Status> {
     let request = pb::CreateKeyspaceRequest { name: name.into(), cap_bytes, policy: 0, shard: 0 };
     let answer = server.keyspaces_client().create_keyspace(request).await?.into_inner();
-    assert_eq!(answer.header.unwrap().cluster_id, CLUSTER_ID);
+    assert_eq!(answer.header.unwrap().cluster_id, server.cluster_id());
     Ok(())
 }
 
-async fn drop_keyspace(server: &Server, name: &str) -> Result<(), Status> {
+async fn drop_keyspace(server: &Ports, name: &str) -> Result<(), Status> {
     server
         .keyspaces_client()
         .drop_keyspace(pb::DropKeyspaceRequest { name: name.into() })
@@ -40,7 +44,7 @@ async fn drop_keyspace(server: &Server, name: &str) -> Result<(), Status> {
         .map(drop)
 }
 
-async fn list(server: &Server) -> BTreeMap<String, pb::Keyspace> {
+async fn list(server: &Ports) -> BTreeMap<String, pb::Keyspace> {
     let answer =
         server.keyspaces_client().list_keyspaces(pb::ListKeyspacesRequest {}).await.unwrap();
     let answer = answer.into_inner();
@@ -50,7 +54,7 @@ async fn list(server: &Server) -> BTreeMap<String, pb::Keyspace> {
 
 #[tokio::test]
 async fn a_keyspace_is_created_listed_changed_and_dropped() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.keyspaces_client();
     create(&server, "a", 0).await.unwrap();
     let request = pb::CreateKeyspaceRequest {
@@ -98,7 +102,7 @@ async fn a_keyspace_is_created_listed_changed_and_dropped() {
     assert_eq!((listed["b.1"].cap_bytes, listed["b.1"].policy()), (5000, VolatileTtl), "unchanged");
     assert_eq!(listed["default"].policy(), NoEviction);
     client.set_keyspace(change("b.1", Some(50), pb::Policy::AllKeys, true)).await.unwrap();
-    server.cache.pass(1);
+    server.pass(1).await;
     let listed = list(&server).await;
     assert_eq!((listed["b.1"].keys, listed["b.1"].evictions), (0, 1));
     let status =
@@ -113,7 +117,7 @@ async fn a_keyspace_is_created_listed_changed_and_dropped() {
 
 #[tokio::test]
 async fn the_same_key_is_another_one_in_each_keyspace() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     create(&server, "other", 0).await.unwrap();
     for keyspace in ["", "other"] {
@@ -155,7 +159,7 @@ async fn the_same_key_is_another_one_in_each_keyspace() {
 
 #[tokio::test]
 async fn every_method_reports_a_missing_keyspace() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     let keyspace = || "absent".to_owned();
     let key = || "k".into();
@@ -202,7 +206,7 @@ async fn every_method_reports_a_missing_keyspace() {
     for status in statuses {
         refused(&status, Code::NotFound, "NO_KEYSPACE");
     }
-    assert_eq!(server.cache.revision(), 0);
+    assert_eq!(server.revision(), 0);
     server.stop().await;
 }
 
@@ -288,7 +292,7 @@ async fn a_recreated_keyspace_is_looked_up_again_once() {
 
 #[tokio::test]
 async fn a_retried_session_write_keeps_its_first_outcome_after_its_keyspace_is_dropped() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     create(&server, "a", 0).await.unwrap();
     let open = pb::OpenSessionRequest { idle_ms: 0 };
     let session = server.cache_client().open_session(open).await.unwrap().into_inner().session;
@@ -306,7 +310,7 @@ async fn a_retried_session_write_keeps_its_first_outcome_after_its_keyspace_is_d
 
 #[tokio::test]
 async fn a_flush_removes_every_key_of_one_keyspace() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     create(&server, "a", 0).await.unwrap();
     let operations = (0..DELETE_SLICE).map(|i| Op::Set(set("a", &format!("{i:05}"), "v")));
     server.cache_client().batch(batch(operations)).await.unwrap();

@@ -2,25 +2,23 @@
 //! neither lose a value nor take it for an empty one.
 
 use bytes::Bytes;
-use larder::{
-    proto::v1::{
-        self as pb, batch_operation::Operation as Step, batch_result, pipeline_request,
-        pipeline_response,
-    },
-    state::{Command, Operation},
+use larder::proto::v1::{
+    self as pb, batch_operation::Operation as Step, batch_result, pipeline_request,
+    pipeline_response,
 };
 use tonic::{Code, Request, Status};
 
-use super::support::{MachineCache, Server};
+use super::{
+    node::Node,
+    ports::{Options, Ports},
+};
 
 const MIB: usize = 1 << 20;
 const LIST: i32 = pb::ElementsType::List as i32;
 
-/// A server with a limit of 8 MiB, and a value of that size.
-async fn server() -> Server {
-    let cache = MachineCache::open();
-    cache.behind_its_back(Command::new(Operation::SetValueLimit(8 << 20)));
-    let server = Server::start_with(cache, Default::default()).await;
+/// A node whose memory allows values of 8 MiB, and a value of that size.
+async fn server() -> Node {
+    let server = Node::serve(Options::default(), Some(512 << 20)).await;
     server.cache_client().set(set("large", 8 * MIB)).await.unwrap();
     server
 }
@@ -152,18 +150,18 @@ fn errors(response: pb::BatchResponse) -> Vec<Option<String>> {
 }
 
 /// The first write of a new session.
-async fn session(server: &Server) -> Option<pb::Session> {
+async fn session(server: &Ports) -> Option<pb::Session> {
     let opened = server.cache_client().open_session(pb::OpenSessionRequest::default()).await;
     let session = opened.unwrap().into_inner().session;
     Some(pb::Session { session, sequence: 1, first_unacknowledged: 1 })
 }
 
-async fn stored_bytes(server: &Server, key: &'static str) -> usize {
+async fn stored_bytes(server: &Ports, key: &'static str) -> usize {
     server.cache_client().get(taking_any(get(key))).await.unwrap().into_inner().value.len()
 }
 
 /// Pushes an element of 8 MiB, and returns a Look and a Take for it.
-async fn large_element(server: &Server) -> [Step; 2] {
+async fn large_element(server: &Ports) -> [Step; 2] {
     let (key, r#type) = (Bytes::from("list"), LIST);
     let elements = vec![pb::Element { value: vec![7; 8 * MIB].into(), ..Default::default() }];
     let edit = Some(pb::edit_request::Edit::Add(pb::ElementList { elements }));
@@ -239,7 +237,7 @@ async fn a_batch_refuses_the_read_of_a_large_value_and_names_get() {
 async fn a_transaction_that_reads_a_large_value_changes_nothing_and_names_get() {
     let server = server().await;
     let [look, take] = large_element(&server).await;
-    let revision = server.cache.revision();
+    let revision = server.revision();
     for large in [Step::Get(get("large")), Step::Set(swap()), look, take] {
         for session in [None, session(&server).await] {
             let request = txn([Step::Set(set("small", 1)), large.clone()], session);
@@ -250,7 +248,7 @@ async fn a_transaction_that_reads_a_large_value_changes_nothing_and_names_get() 
             assert_names_get(status.message());
         }
     }
-    assert_eq!(server.cache.revision(), revision);
+    assert_eq!(server.revision(), revision);
 }
 
 #[tokio::test]
@@ -258,7 +256,7 @@ async fn a_session_refuses_to_return_a_large_value_and_names_get() {
     let server = server().await;
     let mut client = server.cache_client();
     let [_, Step::Take(take)] = large_element(&server).await else { unreachable!() };
-    let revision = server.cache.revision();
+    let revision = server.revision();
     let alone = pb::SetRequest { session: session(&server).await, ..swap() };
     assert_names_get(client.set(taking_any(alone)).await.map(drop).unwrap_err().message());
     let alone = pb::TakeRequest { session: session(&server).await, ..take.clone() };
@@ -268,7 +266,7 @@ async fn a_session_refuses_to_return_a_large_value_and_names_get() {
         let mut errors = errors(client.batch(request).await.unwrap().into_inner());
         assert_names_get(&errors.remove(0).unwrap());
     }
-    assert_eq!(server.cache.revision(), revision);
+    assert_eq!(server.revision(), revision);
 }
 
 #[tokio::test]
@@ -289,7 +287,7 @@ async fn a_batch_in_a_session_takes_an_element_of_1_mib() {
 
 #[tokio::test]
 async fn a_pipeline_refuses_only_the_value_beyond_the_limit() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let writes = [1, 1, 2 * MIB, 1, 2 * MIB, 1].map(|bytes| set("key", bytes));
     let requests = (1..).zip(writes).map(|(id, write)| pb::PipelineRequest {
         id,

@@ -10,9 +10,9 @@ use larder::{
 };
 use tonic::{Code, Status};
 
-use super::support::{MachineCache, Server, verdict};
+use super::{node::Node, ports::Ports, support::verdict};
 
-async fn fixed(server: &Server) -> BTreeMap<String, u64> {
+async fn fixed(server: &Ports) -> BTreeMap<String, u64> {
     let limits =
         server.keyspaces_client().get_limits(pb::GetLimitsRequest {}).await.unwrap().into_inner();
     limits.fixed.into_iter().map(|limit| (limit.name, limit.value)).collect()
@@ -43,7 +43,7 @@ fn sets(total: u64) -> Vec<pb::BatchOperation> {
 }
 
 /// Sends a request of this size in bytes, or with this number of parts.
-async fn send(server: &Server, limit: &str, size: u64) -> Result<(), Status> {
+async fn send(server: &Ports, limit: &str, size: u64) -> Result<(), Status> {
     let mut client = server.cache_client();
     match limit {
         "key_bytes" => client.set(set(bytes(size), Bytes::new())).await.map(drop),
@@ -90,7 +90,7 @@ async fn send(server: &Server, limit: &str, size: u64) -> Result<(), Status> {
 
 #[tokio::test]
 async fn every_limit_is_exact_to_the_byte() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let fixed = fixed(&server).await;
     for (name, in_sentence) in [
         ("key_bytes", true),
@@ -111,7 +111,7 @@ async fn every_limit_is_exact_to_the_byte() {
                 .await
                 .unwrap_or_else(|status| panic!("{name} {size}: {status:?}"));
         }
-        let before = server.cache.state_hash();
+        let before = server.state_hash().await;
         let status = send(&server, name, limit + 1).await.expect_err(name);
         assert_eq!(
             verdict(&status),
@@ -120,14 +120,14 @@ async fn every_limit_is_exact_to_the_byte() {
         );
         let named = status.message().contains(&limit.to_string());
         assert_eq!(named, in_sentence, "{name}: {}", status.message());
-        assert_eq!(server.cache.state_hash(), before, "{name}: nothing is changed");
+        assert_eq!(server.state_hash().await, before, "{name}: nothing is changed");
     }
     server.stop().await;
 }
 
 #[tokio::test]
 async fn minimum_values_are_limits_too() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let least = fixed(&server).await["session_idle_least_ms"];
     for (name, least) in [
         ("key_bytes", 1),
@@ -154,7 +154,7 @@ async fn minimum_values_are_limits_too() {
 /// The replicated state counts keyspaces and sessions.
 #[tokio::test]
 async fn keyspaces_are_bounded() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let most = fixed(&server).await["keyspaces"];
     let create = |i: u64| {
         let mut client = server.keyspaces_client();
@@ -174,7 +174,7 @@ async fn keyspaces_are_bounded() {
 /// The node refuses them by their prefix, while the rest is on its way.
 #[tokio::test]
 async fn thousands_of_refused_requests_leave_their_connection_open() {
-    let server = Server::start_with(MachineCache::open(), Limits::default()).await;
+    let server = Node::start().await;
     let too_long = set("k".into(), bytes(fixed(&server).await["request_bytes"]));
     let client = server.cache_client();
     let refused = stream::repeat(too_long).take(3000).map(|request| {
@@ -191,7 +191,7 @@ async fn thousands_of_refused_requests_leave_their_connection_open() {
 #[tokio::test]
 async fn documented_limits_and_reported_limits_are_the_same() {
     let limits = Limits { scans: 7, in_flight_bytes: 70_000, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let fixed = fixed(&server).await;
     assert_eq!((fixed["scans"], fixed["in_flight_bytes"]), (7, 70_000), "as this node was started");
     let text = std::fs::read_to_string("docs/limits.md").unwrap();
@@ -220,7 +220,7 @@ fn figure(cell: &str) -> Option<u64> {
 
 #[tokio::test]
 async fn documented_figures_are_those_of_a_node() {
-    let server = Server::start_with(MachineCache::open(), Limits::default()).await;
+    let server = Node::start().await;
     let fixed = fixed(&server).await;
     let page = std::fs::read_to_string("docs/limits.md").unwrap();
     let mut compared = 0;

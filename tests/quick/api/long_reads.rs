@@ -11,7 +11,7 @@ use larder_harness::{PATIENCE, eventually, within};
 use tokio::task::yield_now;
 use tonic::transport::Channel;
 
-use super::support::Server;
+use super::node::Node;
 
 const LOOKS: usize = 20;
 const MEMBERS: usize = 10_000;
@@ -68,7 +68,7 @@ async fn race(cache: &CacheClient<Channel>) -> usize {
 /// The clients run on the test's thread, so that their decoding does not delay the server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_small_read_overtakes_large_ones_of_its_connection() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut cache = CacheClient::new(server.channel());
     fill(&mut cache).await;
     eventually("a small read that overtakes", PATIENCE, async || match race(&cache).await {

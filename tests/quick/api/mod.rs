@@ -1,4 +1,5 @@
-//! The API over real sockets, in front of a cache and a cluster that the tests control.
+//! The API over real sockets, in front of a real [`Node`]. Only tests that must control the cache
+//! or the cluster use the fakes in [`support`].
 
 mod bad_input;
 mod batch;
@@ -11,9 +12,11 @@ mod keyspaces;
 mod large_values;
 mod limits;
 mod long_reads;
+mod node;
 mod operations;
 mod pages;
 mod pipeline;
+mod ports;
 mod redis;
 mod redis_account;
 mod redis_clients;
@@ -34,7 +37,8 @@ mod tokens;
 mod watch;
 
 use crate::conformance;
-use support::{MachineCache, Server};
+use node::Node;
+use support::MachineCache;
 
 /// The conformance suite on the state alone, as the reference for the API.
 #[tokio::test]
@@ -43,10 +47,18 @@ async fn the_state_conforms() {
     conformance::all(&conformance::Local(&*cache), "state").await;
 }
 
+/// The same suite on a node.
+#[tokio::test]
+async fn a_node_conforms() {
+    let node = Node::start().await;
+    conformance::all(&conformance::Local(&*node.cache()), "node").await;
+    node.stop().await;
+}
+
 /// The same suite through the gRPC API.
 #[tokio::test]
 async fn the_api_conforms() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     conformance::all(&conformance::grpc::GrpcCache::new(server.channel()), "grpc").await;
     server.stop().await;
 }

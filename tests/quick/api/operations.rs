@@ -11,7 +11,11 @@ use larder::{
 };
 use tonic::Code;
 
-use super::support::{CLUSTER_ID, START_MS, Server, verdict};
+use super::{
+    node::{Node, START_MS},
+    ports::Ports,
+    support::{Server, verdict},
+};
 
 fn set(key: &'static str, value: &'static str) -> pb::SetRequest {
     pb::SetRequest { key: key.into(), value: value.into(), ..Default::default() }
@@ -29,7 +33,7 @@ fn one(operation: Op) -> pb::BatchOperation {
     pb::BatchOperation { operation: Some(operation) }
 }
 
-async fn ttl(server: &Server, key: &'static str) -> (bool, Option<i64>) {
+async fn ttl(server: &Ports, key: &'static str) -> (bool, Option<i64>) {
     let found = server.cache_client().get(get(key)).await.unwrap().into_inner();
     (found.found, found.ttl_ms)
 }
@@ -40,18 +44,18 @@ fn refused(status: &tonic::Status, code: Code, reason: &str) {
 
 #[tokio::test]
 async fn a_key_expires_after_its_ttl_and_reads_return_the_rest() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     let with = |ttl_ms, keep_ttl| pb::SetRequest { ttl_ms, keep_ttl, ..set("k", "v") };
     client.set(with(Some(1000), false)).await.unwrap();
     assert_eq!(ttl(&server, "k").await, (true, Some(1000)));
-    server.cache.pass(400);
+    server.pass(400).await;
     assert_eq!(ttl(&server, "k").await, (true, Some(600)));
     client.set(with(None, true)).await.unwrap();
     assert_eq!(ttl(&server, "k").await, (true, Some(600)), "kept");
-    server.cache.pass(599);
+    server.pass(599).await;
     assert_eq!(ttl(&server, "k").await, (true, Some(1)));
-    server.cache.pass(1);
+    server.pass(1).await;
     assert_eq!(ttl(&server, "k").await, (false, None));
     client.set(with(None, true)).await.unwrap();
     assert_eq!(ttl(&server, "k").await, (true, None), "a new key has nothing to keep");
@@ -62,7 +66,7 @@ async fn a_key_expires_after_its_ttl_and_reads_return_the_rest() {
     let count =
         |ttl_ms| pb::IncrementRequest { key: "n".into(), delta: 1, ttl_ms, ..Default::default() };
     client.increment(count(Some(300))).await.unwrap();
-    server.cache.pass(100);
+    server.pass(100).await;
     client.increment(count(Some(900))).await.unwrap();
     assert_eq!(ttl(&server, "n").await, (true, Some(200)), "only a key made here gets it");
     let header = client.get(get("n")).await.unwrap().into_inner().header.unwrap();
@@ -72,7 +76,7 @@ async fn a_key_expires_after_its_ttl_and_reads_return_the_rest() {
 
 #[tokio::test]
 async fn touch_moves_the_time_to_live_and_leaves_value_and_version() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     let version = client.set(set("k", "v")).await.unwrap().into_inner().version;
     let missing = client.touch(touch("missing", Change::SetTtlMs(5))).await.unwrap().into_inner();
@@ -87,7 +91,7 @@ async fn touch_moves_the_time_to_live_and_leaves_value_and_version() {
         assert_eq!((touched.found, touched.ttl_ms), (true, left), "{change:?}");
         assert_eq!((touched.value, touched.version), (Bytes::new(), 0), "not asked for");
         assert_eq!(ttl(&server, "k").await, (true, left));
-        assert_eq!(touched.header.unwrap().cluster_id, CLUSTER_ID);
+        assert_eq!(touched.header.unwrap().cluster_id, server.cluster_id());
     }
     let asked = pb::TouchRequest { return_value: true, ..touch("k", Change::SetTtlMs(7)) };
     let touched = client.touch(asked).await.unwrap().into_inner();
@@ -110,7 +114,7 @@ fn compare(key: &'static str, test: Test, relation: pb::Relation) -> pb::Compare
 #[tokio::test]
 async fn a_txn_applies_one_branch_at_one_revision() {
     use pb::Relation::{Equal, Greater, Less, NotEqual, Unspecified};
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     let version = client.set(set("a", "m")).await.unwrap().into_inner().version;
     for (test, relation, holds) in [
@@ -134,7 +138,7 @@ async fn a_txn_applies_one_branch_at_one_revision() {
         assert_eq!(answer.succeeded, holds, "{test:?} {relation:?}");
         assert_eq!(answer.results.len(), usize::from(holds), "the other branch is empty");
     }
-    let revision = server.cache.revision();
+    let revision = server.revision();
     let delete = pb::DeleteRequest { key: "a".into(), return_previous: true, ..Default::default() };
     let increment = pb::IncrementRequest { key: "n".into(), delta: 5, ..Default::default() };
     let txn = pb::TxnRequest {
@@ -156,7 +160,7 @@ async fn a_txn_applies_one_branch_at_one_revision() {
     let answer = client.txn(txn.clone()).await.unwrap().into_inner();
     assert!(answer.succeeded);
     let header = answer.header.unwrap();
-    assert_eq!((header.revision, server.cache.revision()), (revision + 1, revision + 1));
+    assert_eq!((header.revision, server.revision()), (revision + 1, revision + 1));
     let results: Vec<Res> =
         answer.results.into_iter().map(|result| result.result.unwrap()).collect();
     assert!(
@@ -176,7 +180,7 @@ async fn a_txn_applies_one_branch_at_one_revision() {
 
 #[tokio::test]
 async fn a_txn_with_a_rejected_operation_changes_nothing_and_names_it() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     client.set(set("text", "abc")).await.unwrap();
     for i in 0..4 {
@@ -184,7 +188,7 @@ async fn a_txn_with_a_rejected_operation_changes_nothing_and_names_it() {
         let value = vec![0; MAX_VALUE_BYTES].into();
         client.set(pb::SetRequest { key: key.into(), value, ..Default::default() }).await.unwrap();
     }
-    let revision = server.cache.revision();
+    let revision = server.revision();
     let increment = pb::IncrementRequest { key: "text".into(), delta: 5, ..Default::default() };
     let txn = pb::TxnRequest {
         then: vec![one(Op::Set(set("a", "1"))), one(Op::Increment(increment))],
@@ -203,12 +207,12 @@ async fn a_txn_with_a_rejected_operation_changes_nothing_and_names_it() {
         ..Default::default()
     };
     refused(&client.txn(absent).await.unwrap_err(), Code::NotFound, "NO_KEYSPACE");
-    assert_eq!(server.cache.revision(), revision);
+    assert_eq!(server.revision(), revision);
     assert_eq!(ttl(&server, "a").await, (false, None));
     server.stop().await;
 }
 
-async fn open(server: &Server, idle_ms: i64) -> u64 {
+async fn open(server: &Ports, idle_ms: i64) -> u64 {
     server
         .cache_client()
         .open_session(pb::OpenSessionRequest { idle_ms })
@@ -220,7 +224,7 @@ async fn open(server: &Server, idle_ms: i64) -> u64 {
 
 #[tokio::test]
 async fn a_repeated_session_write_is_applied_once_with_the_same_answer() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     let session = open(&server, 0).await;
     let id = |sequence| Some(pb::Session { session, sequence, first_unacknowledged: 1 });
@@ -249,7 +253,7 @@ async fn a_repeated_session_write_is_applied_once_with_the_same_answer() {
     assert_eq!((a.version, revision(&a.header)), (b.version, revision(&b.header)));
     let soon = || pb::TouchRequest { session: id(4), ..touch("k", Change::SetTtlMs(1000)) };
     let first = client.touch(soon()).await.unwrap().into_inner();
-    server.cache.pass(10);
+    server.pass(10).await;
     let again = client.touch(soon()).await.unwrap().into_inner();
     assert_eq!(
         (first.ttl_ms, again.ttl_ms),
@@ -294,7 +298,7 @@ async fn a_repeated_session_write_is_applied_once_with_the_same_answer() {
 
 #[tokio::test]
 async fn the_id_of_a_session_cannot_be_guessed() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     for _ in 0..4 {
         // A random number is smaller only once in four billion times.
         assert!(open(&server, 0).await > u64::from(u32::MAX));
@@ -304,7 +308,7 @@ async fn the_id_of_a_session_cannot_be_guessed() {
 
 #[tokio::test]
 async fn a_missing_session_and_an_old_sequence_are_errors() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     let session = open(&server, 1000).await;
     let put = |sequence, first_unacknowledged| pb::SetRequest {
@@ -330,8 +334,8 @@ async fn a_missing_session_and_an_old_sequence_are_errors() {
     refused(&client.batch(batch).await.unwrap_err(), Code::InvalidArgument, "INVALID");
     assert_eq!(client.get(get("k")).await.unwrap().into_inner().value, "v");
 
-    server.cache.pass(1000);
-    let revision = server.cache.revision();
+    server.pass(1000).await;
+    let revision = server.revision();
     let status = client.set(put(3, 3)).await.unwrap_err();
     refused(&status, Code::Aborted, "SESSION_EXPIRED");
     assert!(status.message().contains("open a new session"), "{status:?}");
@@ -355,13 +359,13 @@ async fn a_missing_session_and_an_old_sequence_are_errors() {
         Code::Aborted,
         "SESSION_EXPIRED",
     );
-    assert_eq!(server.cache.revision(), revision);
+    assert_eq!(server.revision(), revision);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_session_keeps_a_limited_number_of_outcomes() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     let session = open(&server, 0).await;
     let put = |sequence, first_unacknowledged| pb::SetRequest {
@@ -381,7 +385,7 @@ fn prefix(prefix: &'static str) -> pb::DeletePrefixRequest {
     pb::DeletePrefixRequest { prefix: prefix.into(), ..Default::default() }
 }
 
-async fn fill(server: &Server, count: usize) {
+async fn fill(server: &Ports, count: usize) {
     let mut operations = (0..count).map(|i| {
         one(Op::Set(pb::SetRequest { key: format!("p/{i:06}").into(), ..Default::default() }))
     });

@@ -3,7 +3,11 @@
 use larder::{api::grpc::Limits, proto::v1 as pb};
 use tonic::{Code, Status};
 
-use super::support::{MachineCache, Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{MachineCache, Server, verdict},
+};
 
 const KEYS: usize = 25;
 
@@ -11,7 +15,7 @@ fn key(i: usize) -> String {
     format!("k/{i:04}")
 }
 
-async fn set(server: &Server, key: String, value: &str, ttl_ms: Option<i64>) {
+async fn set(server: &Ports, key: String, value: &str, ttl_ms: Option<i64>) {
     let request = pb::SetRequest {
         key: key.into(),
         value: value.to_owned().into(),
@@ -21,12 +25,16 @@ async fn set(server: &Server, key: String, value: &str, ttl_ms: Option<i64>) {
     server.cache_client().set(request).await.unwrap();
 }
 
-async fn filled() -> Server {
-    let server = Server::start().await;
-    for i in 0..KEYS {
-        set(&server, key(i), "old", None).await;
-    }
+async fn filled() -> Node {
+    let server = Node::start().await;
+    fill(&server).await;
     server
+}
+
+async fn fill(server: &Ports) {
+    for i in 0..KEYS {
+        set(server, key(i), "old", None).await;
+    }
 }
 
 fn first(limit: u64) -> pb::ScanRequest {
@@ -40,7 +48,7 @@ struct Page {
     next: bytes::Bytes,
 }
 
-async fn page(server: &Server, request: pb::ScanRequest) -> Result<Page, Status> {
+async fn page(server: &Ports, request: pb::ScanRequest) -> Result<Page, Status> {
     let mut stream = server.cache_client().scan(request).await?.into_inner();
     let (mut keys, mut values, mut last) = (Vec::new(), Vec::new(), None);
     while let Some(chunk) = stream.message().await? {
@@ -67,7 +75,7 @@ async fn all_pages_are_at_one_revision_while_writes_go_on() {
     for reverse in [false, true] {
         let mut request = pb::ScanRequest { reverse, ..first(7) };
         let (mut keys, mut pages, mut revision) = (Vec::new(), 0, None);
-        let before = server.cache.revision();
+        let before = server.revision();
         loop {
             let page = page(&server, request.clone()).await.unwrap();
             assert_eq!(*revision.get_or_insert(page.header.revision), page.header.revision);
@@ -155,7 +163,7 @@ async fn all_pages_show_the_time_of_the_first() {
     set(&server, key(KEYS), "brief", Some(50)).await;
     let request = first(KEYS as u64);
     let one = page(&server, request.clone()).await.unwrap();
-    server.cache.pass(1000);
+    server.pass(1000).await;
     let next = pb::ScanRequest { page_token: one.next, ..request.clone() };
     let two = page(&server, next).await.unwrap();
     assert_eq!(
@@ -169,7 +177,8 @@ async fn all_pages_show_the_time_of_the_first() {
 
 #[tokio::test]
 async fn a_token_of_another_scan_and_a_damaged_one_are_refused() {
-    let server = filled().await;
+    let server = Server::start().await;
+    fill(&server).await;
     let token = page(&server, first(5)).await.unwrap().next;
     let with = |request: pb::ScanRequest| pb::ScanRequest { page_token: token.clone(), ..request };
     let others = [
@@ -213,7 +222,8 @@ async fn a_token_of_another_scan_and_a_damaged_one_are_refused() {
 
 #[tokio::test]
 async fn a_page_is_served_by_another_node_as_long_as_nothing_changes() {
-    let server = filled().await;
+    let server = Server::start().await;
+    fill(&server).await;
     let brief = key(KEYS);
     set(&server, brief.clone(), "brief", Some(50)).await;
     let request = first(KEYS as u64);
@@ -264,7 +274,7 @@ async fn a_page_fails_once_its_view_made_room_for_newer_ones() {
 #[tokio::test]
 async fn a_view_that_retains_too_much_memory_expires() {
     let limits = Limits { scan_view_bytes: 50_000, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     for i in 0..KEYS {
         set(&server, key(i), &"old".repeat(1000), None).await;
     }
@@ -287,7 +297,7 @@ async fn a_view_that_retains_too_much_memory_expires() {
 }
 
 /// Creates a keyspace with four keys.
-async fn create(server: &Server, name: &str) {
+async fn create(server: &Ports, name: &str) {
     let create = pb::CreateKeyspaceRequest { name: name.into(), ..Default::default() };
     server.keyspaces_client().create_keyspace(create).await.unwrap();
     for i in 0..4 {
@@ -331,8 +341,7 @@ async fn a_forged_token_reads_no_other_keyspace() {
 
 #[tokio::test]
 async fn a_large_page_comes_in_chunks_and_its_scan_counts_as_one_under_way() {
-    let server =
-        Server::start_with(MachineCache::open(), Limits { scans: 1, ..Limits::default() }).await;
+    let server = Node::start_with(Limits { scans: 1, ..Limits::default() }).await;
     let value = "v".repeat(200_000);
     for i in 0..KEYS {
         set(&server, key(i), &value, None).await;

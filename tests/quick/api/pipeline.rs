@@ -22,7 +22,11 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use super::support::{CLUSTER_ID, MachineCache, Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{CLUSTER_ID, MachineCache, Server, verdict},
+};
 
 /// How long a node may take. Only one that waits for ever takes so long.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -53,7 +57,7 @@ fn numbered(operations: impl IntoIterator<Item = Op>) -> Vec<pb::PipelineRequest
 }
 
 async fn open(
-    server: &Server,
+    server: &Ports,
     requests: impl Stream<Item = pb::PipelineRequest> + Send + 'static,
 ) -> Streaming<pb::PipelineResponse> {
     server.cache_client().pipeline(requests).await.unwrap().into_inner()
@@ -61,7 +65,7 @@ async fn open(
 
 /// Sends all requests, half-closes the stream and reads all responses. The stream must end without
 /// an error.
-async fn exchange(server: &Server, requests: Vec<pb::PipelineRequest>) -> Vec<(u64, Res)> {
+async fn exchange(server: &Ports, requests: Vec<pb::PipelineRequest>) -> Vec<(u64, Res)> {
     let mut answers = open(server, stream::iter(requests)).await;
     let mut all = Vec::new();
     while let Some(answer) = answers.message().await.unwrap() {
@@ -84,7 +88,7 @@ fn calls(server: &Server) -> Vec<String> {
 
 #[tokio::test]
 async fn an_edit_of_a_hash_has_its_result_alone_in_a_batch_and_in_a_transaction() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let edit = |name: &'static str| {
         let elements = vec![pb::Element { name: name.into(), value: "v".into(), score: 0.0 }];
         let edit = Some(pb::edit_request::Edit::Add(pb::ElementList { elements }));
@@ -189,9 +193,9 @@ async fn a_local_read_asks_for_the_revision_of_the_streams_own_writes() {
 
 #[tokio::test]
 async fn ids_out_of_order_end_the_stream_after_the_accepted_operations() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     for wrong in [7, 6, 0] {
-        let before = server.cache.revision();
+        let before = server.revision();
         let requests = [(5, "1"), (7, "2"), (wrong, "3"), (9, "4")]
             .map(|(id, value)| request(id, set("a", value)));
         let mut answers = open(&server, stream::iter(requests)).await;
@@ -202,14 +206,14 @@ async fn ids_out_of_order_end_the_stream_after_the_accepted_operations() {
         let status = answers.message().await.unwrap_err();
         assert_eq!(verdict(&status), (Code::InvalidArgument, "INVALID".into(), "NO".into()));
         assert!(status.message().contains(&format!("id {wrong} came after id 7")), "{status:?}");
-        assert_eq!(server.cache.revision(), before + 2);
+        assert_eq!(server.revision(), before + 2);
     }
     server.stop().await;
 }
 
 #[tokio::test]
 async fn an_operation_that_fails_is_answered_in_its_place_and_the_stream_goes_on() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let absent = Op::Set(pb::SetRequest {
         key: "a".into(),
         value: "x".into(),
@@ -292,7 +296,7 @@ async fn a_failed_run_fails_each_of_its_operations_and_no_other() {
 
 #[tokio::test]
 async fn batches_are_operations_of_a_stream_and_keep_its_order() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let inner = |key: &'static str| pb::BatchOperation {
         operation: Some(pb::batch_operation::Operation::Increment(pb::IncrementRequest {
             key: key.into(),
@@ -326,7 +330,7 @@ async fn batches_are_operations_of_a_stream_and_keep_its_order() {
 
 #[tokio::test]
 async fn reads_of_more_than_an_answer_holds_are_all_answered() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let large = Op::Set(pb::SetRequest {
         key: "large".into(),
         value: vec![1; MAX_VALUE_BYTES].into(),
@@ -396,7 +400,7 @@ async fn a_client_that_does_not_read_is_not_read_from() {
 }
 
 /// Opens a stream with so many operations, and waits until all are sent before it reads.
-async fn send_first(server: &Server, all: usize) -> Streaming<pb::PipelineResponse> {
+async fn send_first(server: &Ports, all: usize) -> Streaming<pb::PipelineResponse> {
     let large = "v".repeat(MAX_VALUE_BYTES);
     server
         .cache_client()
@@ -414,7 +418,7 @@ async fn send_first(server: &Server, all: usize) -> Streaming<pb::PipelineRespon
 
 #[tokio::test]
 async fn a_client_may_send_everything_before_it_reads() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut answers = send_first(&server, 10_000).await;
     for id in 1..=10_000 {
         assert_eq!(answers.message().await.unwrap().unwrap().id, id);
@@ -427,7 +431,7 @@ async fn a_client_may_send_everything_before_it_reads() {
 async fn a_client_that_leaves_too_much_unread_gets_an_error() {
     let unread = Duration::from_secs(2);
     let limits = Limits { answer_bytes: 8 << 20, unread, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let mut answers = send_first(&server, 10_000).await;
     let mut next = 1;
     let status = loop {
@@ -515,7 +519,7 @@ async fn a_stopping_node_answers_accepted_requests_and_rejects_the_rest() {
 
 #[tokio::test]
 async fn an_idle_stream_does_not_hold_up_a_node_that_stops() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut answers = open(&server, stream::pending()).await;
     let ended = tokio::spawn(async move { answers.message().await.unwrap_err() });
     server.stop().await;
@@ -560,7 +564,7 @@ async fn a_stream_waits_for_its_own_answers_when_the_node_is_full() {
 
 #[tokio::test]
 async fn a_message_that_is_too_long_ends_the_stream_with_a_clear_error() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let long = "v".repeat(5 << 20);
     let mut answers = open(&server, stream::iter(numbered([set("a", "1"), set("b", &long)]))).await;
     assert_eq!(answers.message().await.unwrap().unwrap().id, 1);
@@ -572,7 +576,7 @@ async fn a_message_that_is_too_long_ends_the_stream_with_a_clear_error() {
 
 #[tokio::test]
 async fn a_pipeline_supports_everything_that_unary_calls_do() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let name = pb::CreateKeyspaceRequest { name: "other".into(), ..Default::default() };
     server.keyspaces_client().create_keyspace(name).await.unwrap();
     let opened =

@@ -21,7 +21,7 @@ use tokio::{
     time::{interval, timeout},
 };
 
-use super::support::Server;
+use super::{node::Node, ports::Ports, support::Server};
 
 /// How long a reply may take. Only a wrong one takes so long.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -30,12 +30,12 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub struct Client(pub TcpStream);
 
 impl Client {
-    pub async fn new(server: &Server) -> Self {
+    pub async fn new(server: &Ports) -> Self {
         Self(TcpStream::connect(&server.redis_address).await.unwrap())
     }
 
     /// A client of the port for Redis Cluster.
-    pub async fn of_cluster(server: &Server) -> Self {
+    pub async fn of_cluster(server: &Ports) -> Self {
         Self(TcpStream::connect(&server.cluster_address).await.unwrap())
     }
 
@@ -109,14 +109,14 @@ fn parse(line: &str) -> Option<(usize, &str)> {
 /// Runs a script: `> ` begins a request and `N> ` one of another client. The lines after it are the
 /// reply, with `\\` for an empty one. `pass MS` advances the clock, and `#` begins a comment.
 async fn run(name: &str, script: &str) {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let create = Operation::CreateKeyspace { name: "3".into(), cap: 0, policy: Policy::AllKeys };
-    server.cache.behind_its_back(Command::new(create));
+    server.write(Command::new(create)).await;
     let mut clients = vec![Client::new(&server).await, Client::new(&server).await];
     let mut lines = script.lines().enumerate().peekable();
     while let Some((number, line)) = lines.next() {
         if let Some(ms) = line.strip_prefix("pass ") {
-            server.cache.pass(ms.parse().unwrap());
+            server.pass(ms.parse().unwrap()).await;
             continue;
         }
         let Some((client, request)) = parse(line) else {
@@ -142,6 +142,35 @@ async fn run(name: &str, script: &str) {
         client.expect("+OK\r\n", name).await;
         client.expect_end(name).await;
     }
+    check_route(&server, name, script).unwrap();
+    server.stop().await;
+}
+
+/// Checks that the transactions of a script have run in the leader's batch. The fallback for older
+/// releases has the same replies, so only the metrics can tell.
+fn check_route(server: &Ports, name: &str, script: &str) -> Result<(), String> {
+    // The client's node runs an EXEC with a PUBLISH, whose reply counts that node's subscribers.
+    let publishing = usize::from(name == "pubsub.txt");
+    let local = server.routed("local_batch");
+    if local != publishing {
+        return Err(format!("{name}: {local} transactions ran in a local batch, not {publishing}"));
+    }
+    let has_transactions = ["> EXEC", "> EVAL"].iter().any(|request| script.contains(request));
+    // A local batch counts as a batch, too.
+    if has_transactions && server.routed("batch") == local {
+        return Err(format!("{name}: the leader's batch has run nothing"));
+    }
+    Ok(())
+}
+
+/// The fake cache has no leader, so it takes the fallback.
+#[tokio::test]
+async fn the_check_of_the_route_finds_the_fallback() {
+    let server = Server::start().await;
+    let request = "EVAL \"return redis.call('incr', 'a')\" 0";
+    Client::new(&server).await.ask(request, ":1").await;
+    let found = check_route(&server, "fake", &format!("> {request}"));
+    assert_eq!(found.unwrap_err(), "fake: 1 transactions ran in a local batch, not 0");
     server.stop().await;
 }
 
@@ -174,7 +203,7 @@ async fn commands_in_one_packet_share_requests_and_keep_their_order() {
 #[tokio::test]
 async fn a_scan_of_elements_has_small_cursors_and_finds_all_that_stay() {
     const MEMBERS: usize = 3_000;
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     for (add, scan, remove) in
         [("SADD k", "SSCAN", "SREM"), ("HSET k", "HSCAN", "HDEL"), ("ZADD k", "ZSCAN", "ZREM")]
@@ -216,7 +245,7 @@ async fn a_scan_of_elements_has_small_cursors_and_finds_all_that_stay() {
 
 #[tokio::test]
 async fn a_command_that_fails_midway_changes_nothing() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     let streams: Vec<String> = (0..40).map(|number| format!("s{number}")).collect();
     for stream in &streams {
@@ -267,7 +296,7 @@ async fn errors_do_not_invite_to_repeat_a_write() {
 
 #[tokio::test]
 async fn strangers_must_show_a_token() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["sesame".into()], &["root".into()]);
     let mut client = Client::new(&server).await;
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.";
@@ -337,7 +366,7 @@ fn the_documentation_has_all_commands() {
 
 #[tokio::test]
 async fn a_transaction_returns_a_limited_amount() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.ask("SETRANGE large 1048575 x", ":1048576").await;
     client.ask("MULTI", "+OK").await;
@@ -352,7 +381,7 @@ async fn a_transaction_returns_a_limited_amount() {
 
 #[tokio::test]
 async fn changes_of_keys_are_messages() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut listener, mut client) = (Client::new(&server).await, Client::new(&server).await);
     listener
         .ask("SUBSCRIBE __keyspace@0__:a", "*3\n$9\nsubscribe\n$16\n__keyspace@0__:a\n:1")
@@ -382,7 +411,7 @@ async fn changes_of_keys_are_messages() {
         client.ask(line, reply).await;
         listener.expect(&events(key, expected), line).await;
     }
-    server.cache.pass(60);
+    server.pass(60).await;
     listener.expect(&events("a", &["expired"]), "the time to live of a").await;
     // The notifications end with the last subscription, and begin again with the next one.
     listener.send(b"RESET\r\n").await;
@@ -422,14 +451,11 @@ async fn a_new_database_has_notifications_from_its_first_change_on() {
 
 #[tokio::test]
 async fn as_many_databases_as_can_exist_have_notifications() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     for name in (1..MAX_KEYSPACES).map(|number| number.to_string()) {
         let create = Operation::CreateKeyspace { name, cap: 0, policy: Policy::AllKeys };
-        server.cache.behind_its_back(Command::new(create));
+        server.write(Command::new(create)).await;
     }
-    let all = server.cache.read(Query::Keyspaces, Consistency::LOCAL, Ctx::default()).await;
-    let Found::Keyspaces(all) = all.unwrap().found else { panic!("no keyspaces") };
-    *server.cluster.keyspaces.lock().unwrap() = all;
     let (mut listener, mut client) = (Client::new(&server).await, Client::new(&server).await);
     listener.ask("PSUBSCRIBE __keyevent@*", "*3\n$10\npsubscribe\n$12\n__keyevent@*\n:1").await;
     let databases = || (0..MAX_KEYSPACES).rev().step_by(11);
@@ -531,7 +557,7 @@ async fn messages_go_to_the_other_members_and_come_from_them() {
 
 #[tokio::test]
 async fn subscribers_get_only_what_their_role_may_read() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["sesame".into()], &[]);
     let roles = tempfile::NamedTempFile::new().unwrap();
     fs::write(&roles, "[roles.anonymous]\nread = [\"default/cart:\"]\n").unwrap();
@@ -561,7 +587,7 @@ async fn subscribers_get_only_what_their_role_may_read() {
 
 #[tokio::test]
 async fn only_monitors_see_the_commands_of_others() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut listener, mut client) = (Client::new(&server).await, Client::new(&server).await);
     let mut monitor = Client::new(&server).await;
     listener.ask("PSUBSCRIBE *", "*3\n$10\npsubscribe\n$1\n*\n:1").await;
@@ -574,7 +600,7 @@ async fn only_monitors_see_the_commands_of_others() {
 
 /// Adds three roles: `other` has no right in `default`, `reader` may read `open:`, and `cart` may
 /// also write `cart:`.
-pub fn grant_parts(server: &Server) {
+pub fn grant_parts(server: &Ports) {
     let tokens = |token: &str| {
         let digest = digest(&SHA256, token.as_bytes());
         digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>()
@@ -601,7 +627,7 @@ pub fn denied(role: &str, what: &str) -> String {
 
 #[tokio::test]
 async fn rights_are_checked_before_a_key_is_touched() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     grant_parts(&server);
     let (mut owner, mut client) = (Client::new(&server).await, Client::new(&server).await);
     owner.ask("AUTH sesame", "+OK").await;
@@ -652,7 +678,7 @@ async fn rights_are_checked_before_a_key_is_touched() {
 
 #[tokio::test]
 async fn scripts_need_rights() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     grant_parts(&server);
     let sha1 = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     let mut client = Client::new(&server).await;
@@ -681,9 +707,9 @@ async fn scripts_need_rights() {
 
 #[tokio::test]
 async fn flushall_needs_the_right_to_all_databases() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let create = Operation::CreateKeyspace { name: "3".into(), cap: 0, policy: Policy::AllKeys };
-    server.cache.behind_its_back(Command::new(create));
+    server.write(Command::new(create)).await;
     server.access.set_tokens(&["sesame".into()], &[]);
     let roles = tempfile::NamedTempFile::new().unwrap();
     let text = "[roles.anonymous]\nwrite = [\"default\"]\nread = [\"3\"]\n";
@@ -702,7 +728,7 @@ async fn flushall_needs_the_right_to_all_databases() {
 
 #[tokio::test]
 async fn hidden_channels_have_no_subscribers() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     grant_parts(&server);
     let (mut owner, mut client) = (Client::new(&server).await, Client::new(&server).await);
     owner.ask("AUTH sesame", "+OK").await;
@@ -716,7 +742,7 @@ async fn hidden_channels_have_no_subscribers() {
 
 #[tokio::test]
 async fn a_login_that_cannot_be_checked_yet_ends_the_connection() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let roles = tempfile::NamedTempFile::new().unwrap();
     let text = "[roles.price]\nservice_accounts = [\"shop/price\"]\nread = [\"shop\"]\n";
     fs::write(&roles, text).unwrap();
@@ -746,13 +772,10 @@ async fn a_node_that_does_not_serve_yet_says_so() {
 
 #[tokio::test]
 async fn info_shows_the_selected_database_and_the_present_rate() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let name = "3".into();
     let create = Operation::CreateKeyspace { name, cap: 0, policy: Policy::NoEviction };
-    server.cache.behind_its_back(Command::new(create));
-    let all = server.cache.read(Query::Keyspaces, Consistency::LOCAL, Ctx::default()).await;
-    let Found::Keyspaces(all) = all.unwrap().found else { panic!("no keyspaces") };
-    *server.cluster.keyspaces.lock().unwrap() = all;
+    server.write(Command::new(create)).await;
     let mut client = Client::new(&server).await;
     client.send(&b"INCR a\r\n".repeat(5000)).await;
     for (database, policy) in [("0", "allkeys-lru"), ("3", "noeviction")] {
@@ -786,7 +809,7 @@ async fn info_shows_the_selected_database_and_the_present_rate() {
 /// Every subcommand that HELP names exists.
 #[tokio::test]
 async fn help_names_the_subcommands() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     let commands = [
         "ACL", "CLIENT", "COMMAND", "CONFIG", "FUNCTION", "LATENCY", "MEMORY", "MODULE", "OBJECT",
@@ -810,7 +833,7 @@ async fn help_names_the_subcommands() {
 
 #[tokio::test]
 async fn random_fields_are_limited_by_the_size_of_the_reply() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.ask(&format!("HSET wide f 1 g {}", "x".repeat(60_000)), ":2").await;
     client.ask("HSET small f 1", ":1").await;

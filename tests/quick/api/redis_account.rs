@@ -11,8 +11,10 @@ use tokio::{
 };
 
 use super::{
+    node::Node,
+    ports::Ports,
     redis::{Client, grant_parts},
-    support::{MachineCache, Server},
+    support::Server,
 };
 
 /// More than a command may take. Only a wrong node takes so long.
@@ -36,7 +38,7 @@ async fn ask(stream: &mut TcpStream, request: &str) -> String {
     String::from_utf8(line).unwrap()
 }
 
-async fn connect(server: &Server) -> TcpStream {
+async fn connect(server: &Ports) -> TcpStream {
     TcpStream::connect(&server.redis_address).await.unwrap()
 }
 
@@ -63,7 +65,7 @@ fn kinds() -> Vec<(&'static str, Vec<String>, String)> {
 #[tokio::test]
 async fn all_that_clients_keep_is_one_sum() {
     let limits = Limits { client_bytes: CLIENT_BYTES, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let mut clients = Vec::new();
     let mut refused = 0;
     // Each kind alone would fit.
@@ -120,7 +122,7 @@ async fn all_that_clients_keep_is_one_sum() {
 #[tokio::test]
 async fn a_transaction_that_stalls_with_the_overdraft_gives_way() {
     let limits = Limits { client_bytes: 100_000, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let set = command(&["SET", "a", &"v".repeat(200_000)]);
     let mut clients = Vec::new();
     for (end, reply) in [("DISCARD", "+OK"), ("NO", "-ERR"), ("PING", "+QUEUED"), ("EXEC", "*1")] {
@@ -138,7 +140,7 @@ async fn a_transaction_that_stalls_with_the_overdraft_gives_way() {
 
 #[tokio::test]
 async fn names_are_short() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = connect(&server).await;
     let long = "n".repeat(257);
     for words in [
@@ -180,7 +182,7 @@ async fn a_request_ends_if_it_makes_no_progress_for_ten_seconds() {
 #[tokio::test]
 async fn a_large_write_is_accepted_while_others_stall() {
     let limits = Limits { in_flight_bytes: 8 << 20, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let mut others = Vec::new();
     for number in 0..60 {
         let size = 900_000 - number * 15_000;
@@ -199,7 +201,7 @@ async fn a_large_write_is_accepted_while_others_stall() {
 
 #[tokio::test]
 async fn a_command_that_is_too_large_aborts_its_transaction() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = connect(&server).await;
     let too_large = command(&["SET", "b", &"v".repeat(6 << 20)]);
     for (request, expected) in [
@@ -218,7 +220,7 @@ async fn a_command_that_is_too_large_aborts_its_transaction() {
 #[tokio::test]
 async fn clients_that_wait_leave_room_for_large_writes() {
     let limits = Limits { in_flight_bytes: 8 << 20, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let keys: Vec<String> = (0..1000).map(|n| format!("{n:04}{}", "k".repeat(4000))).collect();
     let words = ["BLPOP"].into_iter().chain(keys.iter().map(|key| &**key)).chain(["0"]);
     let request = command(&words.collect::<Vec<_>>());
@@ -242,7 +244,7 @@ async fn clients_that_wait_leave_room_for_large_writes() {
 
 #[tokio::test]
 async fn a_client_with_few_rights_gets_the_keys_that_another_one_must_drop() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     grant_parts(&server);
     let mut listener = Client::new(&server).await;
     listener.ask("AUTH the-token-of-cart", "+OK").await;
@@ -263,7 +265,7 @@ async fn a_client_with_few_rights_gets_the_keys_that_another_one_must_drop() {
 
 #[tokio::test]
 async fn the_name_of_a_role_adds_no_lines_to_the_list_of_clients() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let roles = tempfile::NamedTempFile::new().unwrap();
     let hash = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
     let text =

@@ -10,6 +10,8 @@ use larder::{
 };
 
 use super::{
+    node::Node,
+    ports::Ports,
     redis::{Client, denied, grant_parts},
     support::{MachineCache, Server},
 };
@@ -33,7 +35,7 @@ fn invalidate(key: &str) -> String {
 const ALL: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 /// A client in version 3 of the protocol.
-async fn third_version(server: &Server) -> Client {
+async fn third_version(server: &Ports) -> Client {
     let mut client = Client::new(server).await;
     assert!(client.reply("HELLO 3").await.starts_with("%7"));
     client
@@ -67,7 +69,7 @@ async fn a_client_learns_of_every_change_of_what_it_has_cached() {
 
 #[tokio::test]
 async fn clients_learn_only_of_keys_that_they_may_read() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     grant_parts(&server);
     let (mut owner, mut client) =
         (Client::new(&server).await, third_version_of_reader(&server).await);
@@ -89,7 +91,7 @@ async fn clients_learn_only_of_keys_that_they_may_read() {
     server.stop().await;
 }
 
-async fn third_version_of_reader(server: &Server) -> Client {
+async fn third_version_of_reader(server: &Ports) -> Client {
     let mut client = Client::new(server).await;
     let hello = client.reply("HELLO 3 AUTH reader the-token-of-reader").await;
     assert!(hello.starts_with("%7"), "{hello}");
@@ -98,7 +100,7 @@ async fn third_version_of_reader(server: &Server) -> Client {
 
 #[tokio::test]
 async fn only_an_administrator_sees_and_ends_other_clients() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     grant_parts(&server);
     server.access.set_tokens(&["sesame".into()], &["the-token-of-admin".into()]);
     let (mut admin, mut client) = (Client::new(&server).await, Client::new(&server).await);
@@ -150,7 +152,7 @@ async fn a_killed_client_finishes_its_command_and_begins_no_other() {
 
 #[tokio::test]
 async fn a_refused_message_of_a_transaction_or_script_is_counted() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     grant_parts(&server);
     let mut client = Client::new(&server).await;
     client.ask("AUTH reader the-token-of-reader", "+OK").await;
@@ -170,7 +172,7 @@ async fn a_refused_message_of_a_transaction_or_script_is_counted() {
 
 #[tokio::test]
 async fn a_paused_client_can_be_killed() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut admin, mut client) = (Client::new(&server).await, Client::new(&server).await);
     let id = client.reply("CLIENT ID").await.trim().replace(':', "");
     admin.ask("CLIENT PAUSE 600000 WRITE", "+OK").await;

@@ -18,7 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::support::{MachineCache, Server};
+use super::{node::Node, ports::Ports};
 
 /// How long a test may take. Only a node that waits for ever takes so long.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 struct Client(BufReader<TcpStream>);
 
 impl Client {
-    async fn new(server: &Server) -> Self {
+    async fn new(server: &Ports) -> Self {
         Self(BufReader::new(TcpStream::connect(&server.redis_address).await.unwrap()))
     }
 
@@ -96,7 +96,7 @@ impl Client {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_small_read_overtakes_large_ones() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.fill("large", 10_000).await;
     // A busy host can decide any race. A server that answers in order loses them all.
@@ -105,7 +105,7 @@ async fn a_small_read_overtakes_large_ones() {
     server.stop().await;
 }
 
-async fn race(server: &Server, client: &mut Client) -> Result<(), String> {
+async fn race(server: &Ports, client: &mut Client) -> Result<(), String> {
     const LARGE: usize = 30;
     let mut others = Vec::new();
     for _ in 0..LARGE {
@@ -136,7 +136,7 @@ async fn race(server: &Server, client: &mut Client) -> Result<(), String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_transaction_that_takes_too_long_says_so() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.fill("a", 50_000).await;
     client.fill("b", 50_000).await;
@@ -152,9 +152,9 @@ async fn a_transaction_that_takes_too_long_says_so() {
 }
 
 /// A server with the buffers of a node that has 512 MiB.
-async fn small_server() -> Server {
+async fn small_server() -> Node {
     let limits = Limits { answer_bytes: 8 << 20, work_bytes: 32 << 20, ..Limits::default() };
-    Server::start_with(MachineCache::open(), limits).await
+    Node::start_with(limits).await
 }
 
 fn times(count: usize, command: &str) -> Vec<String> {
@@ -163,7 +163,7 @@ fn times(count: usize, command: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn work_on_large_values_leaves_the_thread_of_the_connections() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut other = Client::new(&server).await;
     assert_eq!(other.ask("SETBIT bits 8000000 1").await, ":0");
     eventually("replies during a transaction", PATIENCE, async || {
@@ -180,7 +180,7 @@ async fn work_on_large_values_leaves_the_thread_of_the_connections() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_long_read_passes_endless_scripts() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.fill("set", 5_000).await;
     eventually("reads beside scripts", PATIENCE, async || {
@@ -207,7 +207,7 @@ async fn a_long_read_passes_endless_scripts() {
 async fn a_request_that_needs_too_much_memory_changes_nothing() {
     // So little that a busy machine reaches it long before the deadline.
     let limits = Limits { answer_bytes: 4 << 20, work_bytes: 6 << 20, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let mut client = Client::new(&server).await;
     client
         .eval("for n = 1, 200 do redis.call('rpush', 'l', n .. ('x'):rep(2000)) end return 1")
@@ -249,7 +249,7 @@ async fn a_client_whose_request_has_arrived_keeps_its_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_few_elements_cost_little_however_many_there_are() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.fill("places", 60_000).await;
     for command in [
@@ -270,7 +270,7 @@ async fn a_few_elements_cost_little_however_many_there_are() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn many_writes_of_a_large_string_have_the_result_of_all() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     let bits = "for n = 1, 200 do redis.call('setbit', 'k', n, 1) end";
     let ttls = "for n = 1, 200 do redis.call('expire', 'k', 1000 + n) end";
@@ -293,7 +293,7 @@ async fn many_writes_of_a_large_string_have_the_result_of_all() {
 
 #[tokio::test]
 async fn commands_that_need_no_value_work_on_any_number_of_large_ones() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     assert_eq!(client.ask("SETBIT k 8000000 1").await, ":0");
     assert_eq!(client.ask(&format!("EXISTS {}", "k ".repeat(500))).await, ":500");
@@ -307,7 +307,7 @@ async fn commands_that_need_no_value_work_on_any_number_of_large_ones() {
 
 #[tokio::test]
 async fn patterns_have_a_limit() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     assert_eq!(client.ask("SADD set member").await, ":1");
     let long = "*a".repeat(25_000);

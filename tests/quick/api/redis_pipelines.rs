@@ -9,7 +9,11 @@ use tokio::{
     time::timeout,
 };
 
-use super::support::{MachineCache, Server};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{MachineCache, Server},
+};
 
 /// How long a test may take. Only a node that waits for ever takes so long.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -34,12 +38,12 @@ async fn reply(stream: &mut BufReader<TcpStream>) -> (String, usize) {
     (line.trim_end().to_owned(), length.unwrap_or(0))
 }
 
-async fn connect(server: &Server) -> BufReader<TcpStream> {
+async fn connect(server: &Ports) -> BufReader<TcpStream> {
     BufReader::new(TcpStream::connect(&server.redis_address).await.unwrap())
 }
 
 /// Sends everything, and only then reads as many replies.
-async fn exchange(server: &Server, commands: &str, count: usize) -> Vec<(String, usize)> {
+async fn exchange(server: &Ports, commands: &str, count: usize) -> Vec<(String, usize)> {
     let exchange = async {
         let mut stream = connect(server).await;
         stream.write_all(commands.as_bytes()).await.unwrap();
@@ -58,7 +62,7 @@ fn calls(server: &Server) -> Vec<String> {
 
 #[tokio::test]
 async fn a_client_may_send_everything_before_it_reads() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let value = "v".repeat(1_000_000);
     let pair = command(&["SET", "a", &value]) + &command(&["GET", "a"]);
     let replies = exchange(&server, &pair.repeat(30), 60).await;
@@ -69,7 +73,7 @@ async fn a_client_may_send_everything_before_it_reads() {
 #[tokio::test]
 async fn a_client_that_leaves_too_much_unread_gets_errors_and_goes_on() {
     let limits = Limits { answer_bytes: 8 << 20, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
+    let server = Node::start_with(limits).await;
     let value = "v".repeat(1_000_000);
     let pair = command(&["SET", "a", &value]) + &command(&["GET", "a"]);
     let replies = exchange(&server, &(pair.repeat(60) + &command(&["PING"])), 121).await;
@@ -150,7 +154,7 @@ async fn each_reply_leaves_before_the_next_command_is_done() {
 
 #[tokio::test]
 async fn the_end_of_the_input_drops_nothing() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut stream = connect(&server).await;
     let commands: String = (0..100)
         .map(|i| command(&["SET", "a", &i.to_string()]) + &command(&["GET", "a"]))
@@ -193,7 +197,7 @@ async fn reads_between_writes_share_their_log_entry_and_keep_their_place() {
 
 #[tokio::test]
 async fn a_refused_command_does_not_fail_others() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["sesame".into()], &[]);
     let roles = tempfile::NamedTempFile::new().unwrap();
     fs::write(&roles, "[roles.anonymous]\nwrite = [\"default/cart:\"]\n").unwrap();
@@ -219,7 +223,7 @@ async fn a_refused_command_does_not_fail_others() {
 
 #[tokio::test]
 async fn a_transaction_has_up_to_ten_thousand_steps() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let most = MAX_TXN_OPERATIONS;
     let sets = |count: usize| -> String {
         (0..count).map(|i| command(&["SETEX", &format!("key{i}"), "100", "v"])).collect()

@@ -1,28 +1,33 @@
 //! What Redis clients of different roles share, and what they cannot do to each other.
 
+use std::ops::Deref;
+
 use larder::{
     service::{Cache, FUNCTIONS_KEYSPACE},
     state::{Command, Extent, FEATURE_LEVEL, Operation, Right},
 };
 
 use super::{
+    node::Node,
+    ports::Ports,
     redis::Client,
     rights::{role, set_roles},
     support::{MachineCache, Server},
 };
 
 /// A server with two teams and an observer. The token of each role is its name.
-async fn server() -> Server {
-    server_at(FEATURE_LEVEL).await
+async fn server() -> Node {
+    with_roles(Node::start().await)
 }
 
+/// The same with a fake cache, because a real node raises its feature level at once.
 async fn server_at(feature_level: u32) -> Server {
     let cache = MachineCache::at_level(feature_level);
     assert_eq!(cache.replica().feature_level(), feature_level);
     with_roles(Server::start_with(cache, Default::default()).await)
 }
 
-fn with_roles(server: Server) -> Server {
+fn with_roles<S: Deref<Target = Ports>>(server: S) -> S {
     server.access.set_tokens(&["data".into()], &[]);
     let roles = [
         role("cart", "write = ['default/cart:']"),
@@ -37,7 +42,7 @@ fn with_roles(server: Server) -> Server {
     server
 }
 
-async fn login(server: &Server, role: &str) -> Client {
+async fn login(server: &Ports, role: &str) -> Client {
     let mut client = Client::new(server).await;
     client.ask(&format!("AUTH {role}"), "+OK").await;
     client
@@ -114,10 +119,10 @@ async fn refused(client: &mut Client, command: &str, error: &str) {
 
 #[tokio::test]
 async fn no_role_changes_or_reads_the_code_of_another() {
-    for level in [3, FEATURE_LEVEL] {
-        let server = server_at(level).await;
-        let (mut cart, mut shop) = (login(&server, "cart").await, login(&server, "shop").await);
-        let (mut data, mut viewer) = (login(&server, "data").await, login(&server, "viewer").await);
+    let (older, present) = (server_at(3).await, server().await);
+    for (level, server) in [(3, &*older), (FEATURE_LEVEL, &*present)] {
+        let (mut cart, mut shop) = (login(server, "cart").await, login(server, "shop").await);
+        let (mut data, mut viewer) = (login(server, "data").await, login(server, "viewer").await);
         cart.ask(&load("LOAD", ("a", "f"), 1, 0), "$1\na").await;
         cart.ask(&load("LOAD REPLACE", ("a", "f"), 2, 0), "$1\na").await;
         data.ask(&load("LOAD", ("b", "g"), 3, 0), "$1\nb").await;
@@ -143,7 +148,7 @@ async fn no_role_changes_or_reads_the_code_of_another() {
         shop.expect(":666\r\n+OK\r\n", "a call, and another role").await;
         refused(&mut shop, "FCALL h 0", "NOPERM").await;
 
-        let mut nobody = login(&server, "nobody").await;
+        let mut nobody = login(server, "nobody").await;
         for command in ["FUNCTION LIST WITHCODE", "FUNCTION DUMP"] {
             let own = cart.reply(command).await;
             assert!(own.contains("return 2") && own.matches("return").count() == 1, "{own}");
@@ -154,9 +159,10 @@ async fn no_role_changes_or_reads_the_code_of_another() {
         data.ask(&load("LOAD REPLACE", ("a", "f"), 4, 0), "$1\na").await;
         cart.ask("FCALL f 0", ":4").await;
         data.ask("FUNCTION DELETE e", "+OK").await;
-        login(&server, "shop").await.ask("FCALL h 0", "-ERR Function not found").await;
-        server.stop().await;
+        login(server, "shop").await.ask("FCALL h 0", "-ERR Function not found").await;
     }
+    older.stop().await;
+    present.stop().await;
 }
 
 #[tokio::test]
@@ -206,7 +212,7 @@ async fn each_role_has_a_quota_for_libraries() {
 
 #[tokio::test]
 async fn each_change_of_libraries_is_audited() {
-    let server = server().await;
+    let server = server_at(FEATURE_LEVEL).await;
     let (mut cart, mut data) = (login(&server, "cart").await, login(&server, "data").await);
     for number in [1, 1, 2] {
         cart.ask(&load("LOAD REPLACE", ("a", "f"), number, 0), "$1\na").await;
@@ -222,7 +228,7 @@ async fn each_change_of_libraries_is_audited() {
 
 #[tokio::test]
 async fn no_role_pushes_out_the_scripts_of_a_smaller_one_through_any_number_of_nodes() {
-    let first = server().await;
+    let first = server_at(FEATURE_LEVEL).await;
     let mut cart = login(&first, "cart").await;
     let sha1 = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     cart.ask("SCRIPT LOAD \"return 1\"", &format!("$40\n{sha1}")).await;
@@ -245,11 +251,10 @@ async fn no_role_pushes_out_the_scripts_of_a_smaller_one_through_any_number_of_n
 
 #[tokio::test]
 async fn move_and_copy_need_the_permissions_of_both_keys() {
-    let cache = MachineCache::at_level(FEATURE_LEVEL);
+    let server = server().await;
     let (name, policy) = ("1".to_owned(), Default::default());
     let create = Command::new(Operation::CreateKeyspace { name, cap: 0, policy });
-    cache.write(create, Default::default()).await.unwrap();
-    let server = with_roles(Server::start_with(cache, Default::default()).await);
+    server.write(create).await;
     set_roles(&server, &role("mover", "write = ['default/w', '1/w']\nread = ['default/r', '1']"));
     login(&server, "data").await.ask("MSET w 1 r 1 hidden 1", "+OK").await;
     let mut client = login(&server, "mover").await;

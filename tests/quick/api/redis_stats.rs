@@ -1,6 +1,6 @@
 //! MONITOR, SLOWLOG and the statistics of commands.
 
-use super::{redis::Client, support::Server};
+use super::{node::Node, redis::Client};
 
 /// The lines of MONITOR up to the marker of [`Client::reply`], without their times and addresses.
 async fn shown(monitor: &mut Client) -> Vec<String> {
@@ -19,7 +19,7 @@ async fn shown(monitor: &mut Client) -> Vec<String> {
 
 #[tokio::test]
 async fn monitor_shows_the_commands_of_transactions_and_scripts() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut monitor, mut client) = (Client::new(&server).await, Client::new(&server).await);
     monitor.ask("MONITOR", "+OK").await;
     client.ask("MULTI\r\nSET a 1\r\nINCR a\r\nEXEC", "+OK\n+QUEUED\n+QUEUED\n*2\n+OK\n:2").await;
@@ -44,7 +44,7 @@ async fn monitor_shows_the_commands_of_transactions_and_scripts() {
 
 #[tokio::test]
 async fn each_reply_counts_for_its_own_command() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     // One pipeline, with commands that take every way through a connection.
     let commands = "SET s text,INCR s,GET s,GET,NOSUCH,XADD x * f v,XADD s * f v,GET s,CLIENT ID,\
@@ -76,7 +76,7 @@ async fn each_reply_counts_for_its_own_command() {
 
 #[tokio::test]
 async fn the_slow_log_has_slow_commands_but_no_waits_and_no_credentials() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.ask("CONFIG SET slowlog-log-slower-than 200000", "+OK").await;
     client.ask("BLPOP nothing 0.3", "*-1").await;

@@ -10,6 +10,7 @@ use socket2::SockRef;
 use tokio::{io::AsyncReadExt, time::Instant};
 
 use super::{
+    node::Node,
     redis::Client,
     support::{MachineCache, Server, Steps},
 };
@@ -33,7 +34,7 @@ fn push(element: &'static str) -> Command {
 
 #[tokio::test]
 async fn elements_go_to_the_oldest_client_that_waits() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut clients = vec![];
     for _ in 0..4 {
         clients.push(Client::new(&server).await);
@@ -43,7 +44,7 @@ async fn elements_go_to_the_oldest_client_that_waits() {
     wait(second, "BRPOP q 0", other, 2).await;
     wait(third, "BLMOVE q done LEFT RIGHT 0", other, 3).await;
     // What another node pushes counts, too.
-    server.cache.behind_its_back(push("1"));
+    server.write(push("1")).await;
     first.expect(&popped("q", "1"), "the oldest client").await;
     other.ask("RPUSH q 2 3", ":2").await;
     second.expect(&popped("q", "3"), "the second client, from its end").await;
@@ -59,7 +60,7 @@ async fn elements_go_to_the_oldest_client_that_waits() {
 
 #[tokio::test]
 async fn clients_get_elements_that_arrive_at_once_in_their_order() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut other = Client::new(&server).await;
     let mut clients = vec![];
     for number in 1..=6 {
@@ -132,7 +133,7 @@ async fn an_element_goes_back_whatever_ends_the_connection() {
 #[tokio::test]
 async fn a_killed_client_gets_an_element_or_it_goes_back() {
     const COUNT: usize = 19;
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut other = Client::new(&server).await;
     let value = "x".repeat(200_000);
     let bulk = format!("${}\r\n{value}\r\n", value.len());
@@ -162,7 +163,7 @@ async fn a_killed_client_gets_an_element_or_it_goes_back() {
 
 #[tokio::test]
 async fn all_clients_that_wait_get_an_entry_of_a_stream() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut clients = vec![];
     for _ in 0..4 {
         clients.push(Client::new(&server).await);
@@ -207,7 +208,7 @@ async fn a_reader_gets_what_is_added_after_its_command() {
 
 #[tokio::test]
 async fn an_entry_goes_to_one_consumer_of_each_group() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut clients = vec![];
     for _ in 0..5 {
         clients.push(Client::new(&server).await);
@@ -245,7 +246,7 @@ async fn an_entry_goes_to_one_consumer_of_each_group() {
 
 #[tokio::test]
 async fn a_stream_that_is_named_often_does_not_fill_the_memory() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = Client::new(&server).await;
     client.send(format!("XADD s 1 f {}\r\n", "x".repeat(60_000)).as_bytes()).await;
     client.expect("$3\r\n1-0\r\n", "an entry").await;
@@ -256,7 +257,7 @@ async fn a_stream_that_is_named_often_does_not_fill_the_memory() {
 
 #[tokio::test]
 async fn a_wait_ends_in_time_by_others_and_with_its_client() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut client, mut other) = (Client::new(&server).await, Client::new(&server).await);
     client.ask("BLPOP q 0.01", "*-1").await;
     client.ask("BLPOP q -1", "-ERR timeout is negative").await;
@@ -290,7 +291,7 @@ async fn a_wait_ends_in_time_by_others_and_with_its_client() {
 
 #[tokio::test]
 async fn a_node_that_stops_closes_the_connections_of_those_that_wait() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut client, mut other) = (Client::new(&server).await, Client::new(&server).await);
     wait(&mut client, "BLPOP q 0", &mut other, 1).await;
     drop(other);
@@ -300,7 +301,7 @@ async fn a_node_that_stops_closes_the_connections_of_those_that_wait() {
 
 #[tokio::test]
 async fn clients_that_cannot_take_hold_up_nobody() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut other, mut scores, mut worker) =
         (Client::new(&server).await, Client::new(&server).await, Client::new(&server).await);
     wait(&mut scores, "BZPOPMIN q 0", &mut other, 1).await;
@@ -318,7 +319,7 @@ async fn clients_that_cannot_take_hold_up_nobody() {
 
 #[tokio::test]
 async fn a_client_that_sent_much_and_left_takes_nothing() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut other, mut client) = (Client::new(&server).await, Client::new(&server).await);
     wait(&mut client, "BLPOP q 0", &mut other, 1).await;
     client.send(&b"PING\r\n".repeat(50_000)).await;
@@ -334,7 +335,7 @@ async fn a_client_that_sent_much_and_left_takes_nothing() {
 
 #[tokio::test]
 async fn a_client_that_waits_learns_of_changed_keys() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut other, mut client) = (Client::new(&server).await, Client::new(&server).await);
     client.reply("HELLO 3").await;
     client.ask("CLIENT TRACKING ON", "+OK").await;

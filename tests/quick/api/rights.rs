@@ -19,7 +19,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-use super::support::Server;
+use super::{node::Node, ports::Ports, support::Server};
 
 /// How long an answer may take. Only a missing one takes so long.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -34,7 +34,7 @@ fn with<T>(token: &str, message: T) -> Request<T> {
 }
 
 /// A Redis client that has sent these lines. Returns with the replies, which must begin so.
-async fn redis(server: &Server, lines: &str, expected: &str) -> TcpStream {
+async fn redis(server: &Ports, lines: &str, expected: &str) -> TcpStream {
     let mut client = TcpStream::connect(&server.redis_address).await.unwrap();
     ask(&mut client, lines, expected).await;
     client
@@ -49,7 +49,7 @@ async fn ask(client: &mut TcpStream, lines: &str, expected: &str) {
 }
 
 /// Gives the server a file of roles.
-pub fn set_roles(server: &Server, roles: &str) {
+pub fn set_roles(server: &Ports, roles: &str) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("roles.toml");
     std::fs::write(&file, roles).unwrap();
@@ -99,7 +99,7 @@ fn methods() -> BTreeSet<String> {
 }
 
 /// Calls a method with an empty message. Returns the code of the answer's head.
-async fn call(server: &Server, method: &str, token: Option<&str>) -> Code {
+async fn call(server: &Ports, method: &str, token: Option<&str>) -> Code {
     let mut grpc = Grpc::new(server.channel());
     grpc.ready().await.unwrap();
     let mut request = Request::new(tokio_stream::empty::<()>());
@@ -113,7 +113,7 @@ async fn call(server: &Server, method: &str, token: Option<&str>) -> Code {
 
 #[tokio::test]
 async fn each_method_needs_its_role() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["the-token-for-data".into()], &["the-token-for-all".into()]);
     let methods = methods();
     assert!(ADMIN.iter().all(|method| methods.contains(*method)));
@@ -136,7 +136,7 @@ async fn each_method_needs_its_role() {
 
 #[tokio::test]
 async fn ten_wrong_tokens_end_a_connection() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["the-token-for-data".into()], &[]);
     let mut client = server.patient_client().await;
     let mut get = async || {
@@ -153,7 +153,7 @@ async fn ten_wrong_tokens_end_a_connection() {
 
 #[tokio::test]
 async fn a_refused_operation_does_not_fail_its_neighbours() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&["the-token-for-data".into()], &[]);
     let roles = tempfile::NamedTempFile::new().unwrap();
     fs::write(&roles, "[roles.anonymous]\nwrite = [\"default/cart:\"]\n").unwrap();
@@ -261,7 +261,7 @@ async fn a_removed_token_is_useless_on_what_is_open() {
 
 #[tokio::test]
 async fn a_scan_ends_when_its_role_loses_the_right() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&[], &[ADMIN_TOKEN.into()]);
     set_roles(&server, &role("reader", "read = ['default']"));
     let mut cache = server.cache_client();
@@ -283,7 +283,7 @@ async fn a_scan_ends_when_its_role_loses_the_right() {
 }
 
 /// How often a request was refused for a reason.
-fn refusals(server: &Server, reason: &str) -> u64 {
+fn refusals(server: &Ports, reason: &str) -> u64 {
     let (metrics, line) =
         (server.metrics.encode(), format!("larder_denied_total{{reason=\"{reason}\"}} "));
     let value = metrics.lines().find_map(|found| found.strip_prefix(&line));
@@ -292,7 +292,7 @@ fn refusals(server: &Server, reason: &str) -> u64 {
 
 #[tokio::test]
 async fn refusals_of_every_protocol_are_counted() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&[DATA.into()], &[]);
     set_roles(&server, &role("cart", "write = ['default/cart:']"));
     let denied = || ["no_token", "wrong_token", "no_right"].map(|reason| refusals(&server, reason));
@@ -339,20 +339,21 @@ async fn flushes_by_redis_clients_are_recorded() {
 
 #[tokio::test]
 async fn only_administrators_see_the_hash_of_the_state() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&[DATA.into()], &[ADMIN_TOKEN.into()]);
     let mut cluster = server.cluster_client();
     let mut hash = async |token| {
         let status = cluster.status(with(token, pb::StatusRequest {})).await;
         status.map(|status| status.into_inner().state_hash).unwrap()
     };
-    assert_eq!([hash(DATA).await, hash(ADMIN_TOKEN).await], [0, 99]);
+    let expected = server.state_hash().await;
+    assert_eq!([hash(DATA).await, hash(ADMIN_TOKEN).await], [0, expected]);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn no_client_takes_all_sessions_and_administrators_close_them() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&[DATA.into()], &[ADMIN_TOKEN.into()]);
     let roles = [role("reader", "read = ['*']"), role("greedy", "write = ['default/cart:']")];
     set_roles(&server, &roles.concat());
@@ -389,7 +390,7 @@ async fn no_client_takes_all_sessions_and_administrators_close_them() {
 
 #[tokio::test]
 async fn a_sample_names_only_keys_that_its_role_may_read() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     server.access.set_tokens(&[DATA.into()], &[ADMIN_TOKEN.into()]);
     set_roles(&server, &role("carts", "read = ['default/cart:']"));
     let lines = format!("AUTH {DATA}\r\nMSET cart:1 a secret b\r\n");

@@ -5,12 +5,12 @@ use larder::api::grpc::Limits;
 use larder::proto::v1 as pb;
 use tonic::Code;
 
-use super::support::{CLUSTER_ID, MachineCache, Server, verdict};
+use super::{node::Node, ports::Ports, support::verdict};
 
 const KEYS: usize = 300;
 
-async fn filled(limits: Limits) -> Server {
-    let server = Server::start_with(MachineCache::open(), limits).await;
+async fn filled(limits: Limits) -> Node {
+    let server = Node::start_with(limits).await;
     let mut client = server.cache_client();
     for i in 0..KEYS {
         let value = Bytes::from(vec![i as u8; 30_000]);
@@ -21,12 +21,12 @@ async fn filled(limits: Limits) -> Server {
     server
 }
 
-async fn scan(server: &Server, request: pb::ScanRequest) -> Vec<pb::ScanResponse> {
+async fn scan(server: &Ports, request: pb::ScanRequest) -> Vec<pb::ScanResponse> {
     let mut stream = server.cache_client().scan(request).await.unwrap().into_inner();
     let mut chunks = Vec::new();
     while let Some(chunk) = stream.message().await.unwrap() {
         let header = chunk.header.as_ref().unwrap();
-        assert_eq!((header.cluster_id.as_str(), header.revision), (CLUSTER_ID, KEYS as u64 + 1));
+        assert_eq!((&header.cluster_id, header.revision), (&server.cluster_id(), KEYS as u64 + 1));
         chunks.push(chunk);
     }
     let (last, others) = chunks.split_last().unwrap();

@@ -22,7 +22,10 @@ use tonic_health::pb::{
 use tonic_reflection::pb::{v1, v1alpha};
 use tonic_types::StatusExt;
 
-use super::support::{CLUSTER_ID, MachineCache, Server, node, verdict};
+use super::{
+    node::Node,
+    support::{CLUSTER_ID, MachineCache, Server, node, verdict},
+};
 
 fn set(key: &'static str) -> pb::SetRequest {
     pb::SetRequest { key: key.into(), value: "1".into(), ..Default::default() }
@@ -375,7 +378,7 @@ async fn members_are_changed_through_the_view_and_within_the_deadline() {
 
 #[tokio::test]
 async fn a_request_with_another_compression_learns_what_to_send() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let stream = TcpStream::connect(&server.grpc_address).await.unwrap();
     let (mut sender, connection) =
         http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
@@ -436,7 +439,7 @@ async fn health_follows_readiness_and_a_watch_ends_with_the_node() {
 
 #[tokio::test]
 async fn reflection_lists_the_client_services_only() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let expected = |own: &str| {
         [
             "grpc.health.v1.Health",
@@ -500,7 +503,7 @@ async fn reflection_lists_the_client_services_only() {
 
 #[tokio::test]
 async fn requests_are_counted_by_method_and_code() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut client = server.cache_client();
     client.set(set("k")).await.unwrap();
     client.get(get("k")).await.unwrap();

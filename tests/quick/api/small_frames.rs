@@ -10,11 +10,11 @@ use larder::{
 use prost::Message;
 use tokio::net::TcpStream;
 
-use super::support::Server;
+use super::node::Node;
 
 #[tokio::test]
 async fn interleaved_requests_arrive_whole_in_frames_of_any_size() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let socket = TcpStream::connect(&server.grpc_address).await.unwrap();
     let (client, connection) = h2::client::handshake(socket).await.unwrap();
     tokio::spawn(connection);
@@ -44,7 +44,7 @@ async fn interleaved_requests_arrive_whole_in_frames_of_any_size() {
 #[tokio::test]
 async fn unread_watches_do_not_break_the_connection_of_the_rust_client() {
     const WRITES: usize = 400;
-    let server = Server::start().await;
+    let server = Node::start().await;
     let options = Options { discover: false, ..Options::default() };
     let client = Client::new(Endpoint::list(&server.grpc_address).unwrap(), options).unwrap();
     let watches = join_all((0..64).map(|_| client.watch(WatchOptions::default()))).await;

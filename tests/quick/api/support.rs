@@ -1,35 +1,29 @@
-//! Serves the API in front of a cache and a cluster that the tests control.
+//! A fake cache and a fake cluster, for tests that inject errors, hold or count calls, or need
+//! other members. All other tests use a real [`Node`](super::node::Node).
+//!
+//! The fake cache has no leader and no log. So its transactions take the route that production
+//! takes only beside an older release.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt::{self, Write as _},
-    future::Future,
     ops::Deref,
-    pin::Pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicI64, AtomicUsize, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hyper::{Request, Response, body::Incoming, client::conn::http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use larder::{
-    admission::Admission,
-    api::{grpc, http, redis},
+    api::grpc,
     error::{Error, NodeRef, Rejection, Result},
     history::{Event, Kind, Page, Position},
-    net::{PortOptions, PortTls},
-    observe::{Figures, Metrics},
-    proto::v1::{
-        cache_client::CacheClient, cluster_client::ClusterClient, keyspaces_client::KeyspacesClient,
-    },
+    observe::Figures,
     service::{
-        Access, Administration, AnswerRedis, Cache, ClusterView, Consistency, Ctx, Deliver, Member,
+        Administration, AnswerRedis, Cache, ClusterView, Consistency, Ctx, Deliver, Member,
         Messaging, Published, RaftStatus, ReadCounts, ReadinessCheck, Recovered, ReplicaInfo, Role,
         Scratch, Status, stage,
     },
@@ -38,22 +32,15 @@ use larder::{
         Operation, Outcome, Query, Stamp,
     },
     store::ClusterId,
-    time::{SystemClock, UnixMillis},
+    time::UnixMillis,
 };
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::{Semaphore, oneshot, watch},
-    task::JoinHandle,
-};
-use tonic::{
-    body::Body,
-    codegen::Service,
-    transport::{Channel, Endpoint},
-};
+use tokio::sync::{Semaphore, watch};
 use tonic_types::StatusExt;
 
-/// The start value of the replicated clock, in milliseconds.
-pub const START_MS: i64 = 1_000_000;
+use super::{
+    node::START_MS,
+    ports::{Options, Ports},
+};
 
 pub const CLUSTER_ID: &str = "00112233445566778899aabbccddeeff";
 
@@ -566,37 +553,11 @@ impl Administration for Seat {
     }
 }
 
-/// A plain HTTP/2 connection as a gRPC transport.
-#[derive(Clone)]
-pub struct Patient(http2::SendRequest<Body>);
-
-impl Service<Request<Body>> for Patient {
-    type Response = Response<Incoming>;
-    type Error = hyper::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.0.send_request(request))
-    }
-}
-
-/// The client port and the HTTP port, both served.
+/// The ports in front of the fakes.
 pub struct Server {
     pub cache: Arc<MachineCache>,
     pub cluster: Arc<FakeCluster>,
-    pub metrics: Arc<Metrics>,
-    pub access: Arc<Access>,
-    pub grpc_address: String,
-    pub http_address: String,
-    pub redis_address: String,
-    /// For clients of Redis Cluster.
-    pub cluster_address: String,
-    stop: Vec<oneshot::Sender<()>>,
-    tasks: Vec<JoinHandle<Result<()>>>,
+    ports: Ports,
 }
 
 impl Server {
@@ -605,20 +566,13 @@ impl Server {
     }
 
     pub async fn start_with(cache: Arc<MachineCache>, limits: grpc::Limits) -> Self {
-        Self::serve(1, cache, FakeCluster::of(3, 2), limits, Consistency::default(), None).await
-    }
-
-    /// Starts a node whose clients use TLS.
-    pub async fn start_with_tls(tls: PortTls) -> Self {
-        let (cache, cluster) = (MachineCache::open(), FakeCluster::of(3, 2));
-        let limits = grpc::Limits::default();
-        Self::serve(1, cache, cluster, limits, Consistency::default(), Some(tls)).await
+        Self::serve(1, cache, FakeCluster::of(3, 2), Options { limits, ..Options::default() }).await
     }
 
     /// Starts a node whose Redis clients read with this consistency.
     pub async fn start_reading(consistency: Consistency) -> Self {
         let (cache, cluster) = (MachineCache::open(), FakeCluster::of(3, 2));
-        Self::serve(1, cache, cluster, grpc::Limits::default(), consistency, None).await
+        Self::serve(1, cache, cluster, Options { consistency, ..Options::default() }).await
     }
 
     /// Starts another node of the same cluster, with a separate state.
@@ -632,147 +586,37 @@ impl Server {
         cache: Arc<MachineCache>,
         cluster: Arc<FakeCluster>,
     ) -> Self {
-        let limits = grpc::Limits::default();
-        Self::serve(id, cache, cluster, limits, Consistency::default(), None).await
+        Self::serve(id, cache, cluster, Options::default()).await
     }
 
     async fn serve(
         id: u64,
         cache: Arc<MachineCache>,
         cluster: Arc<FakeCluster>,
-        limits: grpc::Limits,
-        consistency: Consistency,
-        tls: Option<PortTls>,
+        options: Options,
     ) -> Self {
         let seat = Arc::new(Seat(id, Arc::clone(&cluster)));
-        let metrics = Arc::new(Metrics::new("test", grpc::request_methods()));
-        let access = Access::open();
-        let admission = Admission::new(&limits, Arc::clone(&metrics));
-        let redis_deps = redis::Deps {
-            cache: Arc::clone(&cache) as _,
-            cluster: Arc::clone(&seat) as _,
-            metrics: Arc::clone(&metrics),
-            admission: Arc::clone(&admission),
-            access: Arc::clone(&access),
-            runs_all_scripts: true,
-            consistency,
-            port: PortOptions {
-                tls: None,
-                connections: limits.connections,
-                drain: limits.drain,
-                group: admission.ports.clone(),
-            },
-        };
-        let deps = grpc::Deps {
-            cache: Arc::clone(&cache) as _,
-            cluster: Arc::clone(&seat) as _,
-            metrics: Arc::clone(&metrics),
-            admission,
-            limits,
-            tls,
-            access: Arc::clone(&access),
-            declared: Vec::new(),
-        };
-        let (grpc_listener, grpc_address) = listen().await;
-        let (http_listener, http_address) = listen().await;
-        let (redis_listener, redis_address) = listen().await;
-        let (cluster_listener, cluster_address) = listen().await;
-        let redis_listeners = redis::Listeners {
-            usual: Some(redis_listener),
-            cluster: Some((cluster_listener, cluster_address.parse().unwrap())),
-        };
-        let (stop_grpc, grpc_stopped) = stop_signal();
-        let (stop_http, http_stopped) = stop_signal();
-        let (stop_redis, redis_stopped) = stop_signal();
-        let clock = Arc::new(SystemClock::new());
-        let http_deps = http::Deps {
-            cluster: Arc::clone(&seat) as _,
-            metrics: Arc::clone(&metrics),
-            access: Arc::clone(&access),
-            heartbeat: larder::admission::Heartbeat::start(),
-            clock,
-        };
-        let tasks = vec![
-            tokio::spawn(grpc::serve(grpc_listener, deps, grpc_stopped)),
-            tokio::spawn(async move {
-                http::serve(http_listener, 64, http_deps, http_stopped).await;
-                Ok(())
-            }),
-            tokio::spawn(async move {
-                redis::serve(redis_listeners, redis_deps, redis_stopped).await;
-                Ok(())
-            }),
-        ];
-        let stop = vec![stop_grpc, stop_http, stop_redis];
-        Self {
-            cache,
-            cluster,
-            metrics,
-            access,
-            grpc_address,
-            http_address,
-            redis_address,
-            cluster_address,
-            stop,
-            tasks,
-        }
+        let ports = Ports::serve(Arc::clone(&cache) as _, seat, options).await;
+        Self { cache, cluster, ports }
     }
 
-    pub fn channel(&self) -> Channel {
-        Endpoint::from_shared(format!("http://{}", self.grpc_address)).unwrap().connect_lazy()
-    }
-
-    pub fn cache_client(&self) -> CacheClient<Channel> {
-        CacheClient::new(self.channel()).max_decoding_message_size(16 << 20)
-    }
-
-    /// A client that sends its deadline but does not enforce it, unlike tonic's channel.
-    pub async fn patient_client(&self) -> CacheClient<Patient> {
-        let stream = TcpStream::connect(&self.grpc_address).await.unwrap();
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
-        tokio::spawn(connection);
-        CacheClient::with_origin(
-            Patient(sender),
-            format!("http://{}", self.grpc_address).parse().unwrap(),
-        )
-    }
-
-    pub fn keyspaces_client(&self) -> KeyspacesClient<Channel> {
-        KeyspacesClient::new(self.channel())
-    }
-
-    pub fn cluster_client(&self) -> ClusterClient<Channel> {
-        ClusterClient::new(self.channel())
-    }
-
-    /// Tells both ports to stop, without waiting.
+    /// Tells the ports to stop, without waiting.
     pub fn begin_stop(&mut self) {
-        for stop in self.stop.drain(..) {
-            let _ = stop.send(());
-        }
+        self.ports.begin_stop();
     }
 
-    /// Stops both ports and waits until all tasks have ended.
-    pub async fn stop(mut self) {
-        self.begin_stop();
-        for task in self.tasks {
-            task.await.unwrap().unwrap();
-        }
+    /// Stops the ports and waits until all tasks have ended.
+    pub async fn stop(self) {
+        self.ports.stop().await;
     }
 }
 
-async fn listen() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    (listener, address)
-}
+impl Deref for Server {
+    type Target = Ports;
 
-fn stop_signal() -> (oneshot::Sender<()>, impl Future<Output = ()> + Send + 'static) {
-    let (stop, stopped) = oneshot::channel();
-    (stop, async move {
-        let _ = stopped.await;
-    })
+    fn deref(&self) -> &Ports {
+        &self.ports
+    }
 }
 
 /// An error's code, reason and `applied` field, as a client sees them.

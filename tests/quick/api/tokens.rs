@@ -10,10 +10,13 @@ use larder::{
 };
 use tonic::Code;
 
-use super::support::Server;
+use super::{
+    node::Node,
+    ports::{self, Ports},
+};
 
 /// Writes a token for the client, and makes the node accept only that one.
-fn replace_token(dir: &Path, server: &Server, token: &str) {
+fn replace_token(dir: &Path, server: &Ports, token: &str) {
     fs::write(dir.join("token"), token).unwrap();
     server.access.set_tokens(&[token.to_owned()], &[]);
 }
@@ -26,9 +29,8 @@ async fn a_new_token_is_used_without_an_error() {
     fs::remove_file(dir.join("admin-token")).unwrap();
     let keys = NodeKeys::open(&dir).unwrap();
     let config = Arc::new(move || keys.client_port());
-    let server =
-        Server::start_with_tls(PortTls { config, plaintext: None, refusal: None, is_node: None })
-            .await;
+    let tls = PortTls { config, plaintext: None, refusal: None, is_node: None };
+    let server = Node::serve(ports::Options { tls: Some(tls), ..Default::default() }, None).await;
     replace_token(&dir, &server, "the-first-token-of-the-client");
 
     let endpoint: Endpoint = server.grpc_address.parse().unwrap();

@@ -7,7 +7,11 @@ use larder::{
 };
 use tonic::{Code, Streaming};
 
-use super::support::{MachineCache, Server, verdict};
+use super::{
+    node::Node,
+    ports::Ports,
+    support::{MachineCache, Server, verdict},
+};
 
 fn keys(prefix: &'static str) -> pb::WatchRequest {
     let range = pb::WatchRange { prefix: prefix.into(), ..Default::default() };
@@ -16,7 +20,7 @@ fn keys(prefix: &'static str) -> pb::WatchRequest {
 
 /// A watch that has begun. Also returns its first response.
 async fn begin(
-    server: &Server,
+    server: &Ports,
     request: pb::WatchRequest,
 ) -> (Streaming<pb::WatchResponse>, pb::WatchResponse) {
     let mut stream = server.cache_client().watch(request).await.unwrap().into_inner();
@@ -24,13 +28,13 @@ async fn begin(
     (stream, first)
 }
 
-async fn set(server: &Server, key: &'static str, value: &'static str, ttl_ms: Option<i64>) {
+async fn set(server: &Ports, key: &'static str, value: &'static str, ttl_ms: Option<i64>) {
     let (key, value) = (Bytes::from(key), Bytes::from(value));
     let set = pb::SetRequest { key, value, ttl_ms, ..Default::default() };
     server.cache_client().set(set).await.unwrap();
 }
 
-async fn delete(server: &Server, key: &'static str) {
+async fn delete(server: &Ports, key: &'static str) {
     let delete = pb::DeleteRequest { key: key.into(), ..Default::default() };
     server.cache_client().delete(delete).await.unwrap();
 }
@@ -57,7 +61,7 @@ async fn next(stream: &mut Streaming<pb::WatchResponse>, count: usize) -> Vec<pb
     changes
 }
 
-async fn refusal(server: &Server, request: pb::WatchRequest) -> (Code, String, String) {
+async fn refusal(server: &Ports, request: pb::WatchRequest) -> (Code, String, String) {
     match server.cache_client().watch(request).await {
         Ok(stream) => verdict(&stream.into_inner().message().await.unwrap_err()),
         Err(status) => verdict(&status),
@@ -66,14 +70,14 @@ async fn refusal(server: &Server, request: pb::WatchRequest) -> (Code, String, S
 
 #[tokio::test]
 async fn a_watch_gets_every_change_with_its_reason() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     set(&server, "user:0", "old", None).await;
     let (mut stream, first) = begin(&server, keys("user:")).await;
     assert_eq!((first.changes.len(), first.position.unwrap().revision), (0, 1));
     set(&server, "user:1", "a", Some(50)).await;
     set(&server, "other", "x", None).await;
     set(&server, "user:0", "new", None).await;
-    server.cache.pass(60);
+    server.pass(60).await;
     delete(&server, "user:0").await;
     let changes = next(&mut stream, 4).await;
     assert_eq!(
@@ -89,7 +93,7 @@ async fn a_watch_gets_every_change_with_its_reason() {
 
 #[tokio::test]
 async fn a_watch_goes_on_after_any_change_of_a_transaction() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let set = |key: &'static str| pb::BatchOperation {
         operation: Some(Op::Set(pb::SetRequest { key: key.into(), ..Default::default() })),
     };
@@ -109,7 +113,7 @@ async fn a_watch_goes_on_after_any_change_of_a_transaction() {
 
 #[tokio::test]
 async fn present_entries_come_first_and_then_what_changed_since() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     set(&server, "k1", "1", None).await;
     set(&server, "k2", "2", None).await;
     let (mut stream, first) = begin(&server, pb::WatchRequest { present: true, ..keys("k") }).await;
@@ -126,10 +130,10 @@ async fn present_entries_come_first_and_then_what_changed_since() {
 
 #[tokio::test]
 async fn one_key_and_several_keyspaces_can_be_watched() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let create =
         Operation::CreateKeyspace { name: "two".into(), cap: 0, policy: Policy::default() };
-    server.cache.behind_its_back(Command::new(create));
+    server.write(Command::new(create)).await;
     let ranges = vec![
         pb::WatchRange { key: "k".into(), ..Default::default() },
         pb::WatchRange { keyspace: "two".into(), start: "m".into(), ..Default::default() },
@@ -144,7 +148,7 @@ async fn one_key_and_several_keyspaces_can_be_watched() {
     let places = changes.iter().map(|one| (&*one.keyspace, text(&one.entry.as_ref().unwrap().key)));
     assert_eq!(places.collect::<Vec<_>>(), [("default", "k".into()), ("two", "x".into())]);
     // A dropped keyspace ends the watch.
-    server.cache.behind_its_back(Command { keyspace: 1, ..Command::new(Operation::DropKeyspace) });
+    server.write(Command { keyspace: 1, ..Command::new(Operation::DropKeyspace) }).await;
     let ended = loop {
         // Reports of the position may come first.
         if let Err(status) = stream.message().await {
@@ -217,7 +221,7 @@ async fn a_watch_outlasts_a_history_that_only_other_keys_have_filled() {
 
 #[tokio::test]
 async fn a_watch_that_asks_for_collections_does_not_report_them_as_deleted() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let mut redis = super::redis::Client::new(&server).await;
     redis.ask("SADD q:set a", ":1").await;
     let asking = pb::WatchRequest { collections: true, present: true, ..keys("q:") };
@@ -248,7 +252,7 @@ async fn a_watch_that_asks_for_collections_does_not_report_them_as_deleted() {
 
 #[tokio::test]
 async fn watches_leave_room_for_other_calls_on_their_channel() {
-    let server = Server::start().await;
+    let server = Node::start().await;
     let (mut client, mut watches) = (server.cache_client(), Vec::new());
     for _ in 0..480 {
         watches.push(client.watch(keys("user:")).await.unwrap());
