@@ -118,6 +118,14 @@ fn snapshot_every(configured: u64, state: u64, log_max: u64) -> u64 {
     configured.max(state / 2).min(log_max / 2)
 }
 
+/// Shortens the snapshot interval by less than a quarter, and differently for each member.
+///
+/// With equal intervals, all members would write their snapshots at once, and every quorum would be
+/// slow. Different intervals also separate members that start from the same snapshot.
+fn staggered(every: u64, rank: usize, members: usize) -> u64 {
+    every - every / (4 * members.max(1) as u64) * rank as u64
+}
+
 /// What a node remembers from one round of [`compact`] to the next.
 #[derive(Default)]
 struct Compaction {
@@ -206,7 +214,10 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     let every = |state| snapshot_every(node.options().snapshot_log_bytes, state, log.max_bytes());
     // A backup can undo a mass deletion until the next snapshot, so that one waits.
     let postponed = peak.before_deletion().map_or(0, |state| 2 * every(state));
-    let every = every(late.of(state)).max(postponed.min(log.max_bytes() / 2));
+    let (members, own_id) = (node.members(), node.peers().local_node().raft_id);
+    let rank = members.iter().position(|member| member.node.id == own_id).unwrap_or(0);
+    let every = staggered(every(late.of(state)), rank, members.len());
+    let every = every.max(postponed.min(log.max_bytes() / 2));
     let grown = log.bytes_since(since);
     let due = (grown >= every || has_shrunk || is_full && garbage.is_worth_a_snapshot(size, grown))
         && applied.is_some_and(|applied| applied.index > since);
@@ -267,6 +278,18 @@ mod tests {
         assert!(asked.is_pending(484, false) && !asked.is_pending(550, false));
         tokio::time::advance(SnapshotRequest::PATIENCE).await;
         assert!(!asked.is_pending(484, false));
+    }
+
+    #[test]
+    fn each_member_has_its_own_interval_and_none_is_longer() {
+        const EVERY: u64 = 1 << 20;
+        for members in 1..=20 {
+            let intervals =
+                Vec::from_iter((0..members).map(|rank| staggered(EVERY, rank, members)));
+            assert!(intervals.is_sorted_by(|longer, shorter| longer > shorter), "{intervals:?}");
+            assert!(intervals[0] == EVERY && intervals[members - 1] > EVERY / 4 * 3);
+        }
+        assert_eq!(staggered(EVERY, 0, 0), EVERY, "a node that has not joined");
     }
 
     #[test]

@@ -59,6 +59,27 @@ async fn a_follower_behind_the_purged_log_recovers_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn members_take_their_snapshots_one_after_another() {
+    const INTERVAL: usize = 12 << 20;
+    let cluster = Cluster::start(&Options::with("--snapshot-log-bytes", INTERVAL)).await;
+    let client = cluster.client(cluster.leader().await);
+    // The intervals are 10, 11 and 12 MiB. Each step ends half a MiB after one of them.
+    for (ordinal, writes) in [(2, 42), (1, 4), (0, 4)] {
+        for _ in 0..writes {
+            client.set("key", vec![7_u8; 256 << 10]).await.unwrap();
+        }
+        eventually("the next member's snapshot", PATIENCE, async || {
+            let status = cluster.status(ordinal).await?;
+            (status.snapshot_index > 0).then_some(()).ok_or(format!("{status:?}"))
+        })
+        .await;
+        for later in 0..ordinal {
+            assert_eq!(cluster.status(later).await.unwrap().snapshot_index, 0, "node {later}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watch_of_an_idle_keyspace_resumes_on_a_follower_that_recovered_by_snapshot() {
     // With so little memory, the history has less than 1 MiB.
     let args = ["--snapshot-log-bytes", "1Mi", "--memory-limit", "128Mi"].map(String::from).into();
