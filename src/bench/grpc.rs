@@ -5,7 +5,7 @@
 //! balancing, layers) needs about twice the CPU per call. This one has only the protocol: unary
 //! calls and bidirectional streams. All compared systems are driven by the same code.
 //!
-//! Not here: compression, and metadata except for the token.
+//! Not here: compression, and metadata except for the token and the header for large values.
 
 use std::{fmt, future::poll_fn, sync::Arc, time::Duration};
 
@@ -33,13 +33,15 @@ use crate::{
     client::{ClientKeys, credentials},
     error::{Error, Result},
     net::{Connector, DialTls},
+    proto::LARGE_VALUES_HEADER,
+    state::LARGEST_VALUE_BYTES,
 };
 
-/// HTTP/2 window that fits the largest value without stalling.
+/// HTTP/2 window that fits a full batch without stalling.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// The longest response message: a full batch of the largest values, with room to spare.
-const MAX_MESSAGE_BYTES: usize = 8 << 20;
+/// The longest response message: the largest value, with room to spare.
+const MAX_MESSAGE_BYTES: usize = LARGEST_VALUE_BYTES + (4 << 20);
 
 /// Bytes of the flag and length before each message.
 const PREFIX_BYTES: usize = 5;
@@ -116,10 +118,11 @@ impl GrpcConnection {
         let (tls, token) = credentials(keys).map_err(leader::error)?;
         let link = Link::open(address, tls.as_ref(), timeout).await?;
         let (sender, links) = watch::channel(link.clone());
-        let mut headers = HeaderMap::with_capacity(3);
+        let mut headers = HeaderMap::with_capacity(4);
         headers.extend(token.map(|token| (header::AUTHORIZATION, token)));
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        headers.insert(LARGE_VALUES_HEADER, HeaderValue::from_static("1"));
         let shared = Arc::new(Shared { timeout, tls, links: sender, dialling: Mutex::new(()) });
         Ok(Self { shared, links, link, headers })
     }
@@ -134,6 +137,11 @@ impl GrpcConnection {
         self.shared.links.send_replace(Link::open(address, tls.as_ref(), *timeout).await?);
         self.link = self.links.borrow_and_update().clone();
         Ok(())
+    }
+
+    /// The time limit of each call.
+    pub(super) fn timeout(&self) -> Duration {
+        self.shared.timeout
     }
 
     /// Calls a method and waits for its answer.

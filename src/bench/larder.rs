@@ -6,12 +6,16 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
 
 use super::{
     ErrorKind, GrpcConnection, GrpcMethod, GrpcStream, Operation, Other, Pipe, Routed, Routes,
     Target,
     leader::{self, Guide, Scout},
-    workload::{CACHE_TTL_MS, WINDOW_MS},
+    session::{Session, Write},
+    workload::{CACHE_TTL_MS, LOCK_TTL_MS, WINDOW_MS},
 };
 use crate::{
     client::{ClientKeys, Endpoint},
@@ -23,6 +27,13 @@ use crate::{
     },
     state::{SLOTS, partition_of_slot},
 };
+
+/// The pause before a write in a session is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// How long the first call for a lock waits. It returns a place in the queue at once, so that a
+/// client that gives up can leave the queue.
+const FIRST_WAIT_MS: i64 = 1;
 
 /// How fresh reads must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +86,65 @@ pub struct Connected {
     pub target: String,
     /// The nodes that take part: those of the keyspace's shards, and those with a connection.
     pub nodes: Vec<Endpoint>,
+    /// Whether the keyspace is spread over shards.
+    pub is_spread: bool,
+}
+
+/// Senders whose writes are applied exactly once, with a session for each connection.
+///
+/// A write is sent again until its outcome is known, or its time limit has passed.
+#[derive(Debug)]
+pub struct Sessions {
+    /// One sender for each connection.
+    pub connections: Vec<LarderTarget>,
+}
+
+impl Sessions {
+    /// Opens a session on each connection.
+    ///
+    /// # Errors
+    /// [`Error::ResourceExhausted`] at the limit of sessions, and else [`Error::Unavailable`].
+    pub async fn open(plain: &[LarderTarget]) -> Result<Self> {
+        let method = GrpcMethod::new("/larder.v1.Cache/OpenSession");
+        let mut sessions = Self { connections: Vec::new() };
+        for mut connection in plain.iter().cloned() {
+            let (targets, request) = (connection.targets_mut(), pb::OpenSessionRequest::default());
+            let opened: pb::OpenSessionResponse = match targets[0].call(&method, &request).await {
+                Ok(opened) => opened,
+                Err(kind) => {
+                    let (number, all) = (sessions.connections.len() + 1, plain.len());
+                    let failed = format!("cannot open session {number} of {all} ({kind})");
+                    sessions.close().await;
+                    return Err(if kind == Code::ResourceExhausted.into() {
+                        Error::ResourceExhausted(format!(
+                            "{failed}; use fewer --connections, or see `larder session list`"
+                        ))
+                    } else {
+                        Error::Unavailable(format!("{failed}; see `larder status`"))
+                    });
+                }
+            };
+            // A session is valid on all shards.
+            let session = Arc::new(Session::new(opened.session));
+            targets.iter_mut().for_each(|target| target.session = Some(session.clone()));
+            sessions.connections.push(connection);
+        }
+        Ok(sessions)
+    }
+
+    /// Closes the sessions. Returns how many stay open, until they expire after ten idle minutes.
+    pub async fn close(&self) -> usize {
+        let method = &GrpcMethod::new("/larder.v1.Cache/CloseSession");
+        let closing = self.connections.iter().cloned().map(|mut connection| async move {
+            let target = &mut connection.targets_mut()[0];
+            let session = target.session.as_ref().map_or(0, |session| session.id);
+            let request = pb::CloseSessionRequest { session };
+            let closed = target.call::<_, pb::CloseSessionResponse>(method, &request).await;
+            // ABORTED: the session has expired already.
+            closed.is_err_and(|kind| kind != Code::Aborted.into())
+        });
+        join_all(closing).await.into_iter().filter(|is_open| *is_open).count()
+    }
 }
 
 /// One sender, with a connection to each shard of the keyspace.
@@ -88,6 +158,7 @@ pub struct ShardTarget {
     methods: Arc<Methods>,
     /// Keeps the connection on the leader; `None` if it stays on its node.
     guide: Option<Arc<Guide>>,
+    session: Option<Arc<Session>>,
 }
 
 #[derive(Debug)]
@@ -99,6 +170,8 @@ struct Methods {
     take: GrpcMethod,
     batch: GrpcMethod,
     pipeline: GrpcMethod,
+    lock: GrpcMethod,
+    unlock: GrpcMethod,
 }
 
 /// Makes the requests of operations.
@@ -137,6 +210,7 @@ impl Messages {
             Operation::Other(Other::Pop, key, _) => {
                 Wire::Take(pb::TakeRequest { keyspace, key, r#type, ..Default::default() })
             }
+            Operation::Other(Other::Lock, ..) => unreachable!("validated: a lock goes alone"),
         }
     }
 
@@ -163,6 +237,7 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
     let scouts =
         Scout::of_keyspace(endpoints.clone(), options.keys.clone(), &options.keyspace).await;
     let members: Vec<_> = scouts.iter().flatten().flat_map(Scout::members).cloned().collect();
+    let is_spread = scouts.iter().flatten().any(|scout| !scout.partitions.is_empty());
     let routes = Arc::new(Routes::default());
     let (groups, nodes) = if options.spread {
         // The nodes need not know each other.
@@ -193,6 +268,8 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
         take: GrpcMethod::new("/larder.v1.Cache/Take"),
         batch: GrpcMethod::new("/larder.v1.Cache/Batch"),
         pipeline: GrpcMethod::new("/larder.v1.Cache/Pipeline"),
+        lock: GrpcMethod::new("/larder.v1.Locks/Lock"),
+        unlock: GrpcMethod::new("/larder.v1.Locks/Unlock"),
     });
     let places: Vec<_> =
         groups.iter().flat_map(|group| &group.0).map(Endpoint::to_string).collect();
@@ -206,7 +283,7 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
         let guide = scout.map(|scout| Arc::new(scout.guide(connections.clone())));
         for (targets, connection) in senders.iter_mut().zip(connections) {
             let (messages, methods, guide) = (messages.clone(), methods.clone(), guide.clone());
-            targets.push(ShardTarget { connection, messages, methods, guide });
+            targets.push(ShardTarget { connection, messages, methods, guide, session: None });
         }
     }
     let connections = senders.into_iter().map(|targets| Routed::new(targets, routes.clone()));
@@ -220,7 +297,7 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
     if !options.keyspace.is_empty() {
         target += &format!(", keyspace {}", options.keyspace);
     }
-    Ok(Connected { connections: connections.collect(), target, nodes })
+    Ok(Connected { connections: connections.collect(), target, nodes, is_spread })
 }
 
 /// Waits for the leader of each shard. Fails only if none is reached.
@@ -245,31 +322,102 @@ impl ShardTarget {
         answer
     }
 
+    async fn call<Q: Message, A: Message + Default>(
+        &mut self,
+        method: &GrpcMethod,
+        request: &Q,
+    ) -> Result<A, ErrorKind> {
+        let answer = self.connection.unary(method, request).await;
+        self.noted(answer)
+    }
+
+    /// Sends a write. In a session, repeats it with the same number until its outcome is known.
+    async fn write<Q: Write, A: Message + Default>(
+        &mut self,
+        method: &GrpcMethod,
+        mut request: Q,
+    ) -> Result<A, ErrorKind> {
+        let Some(session) = self.session.clone() else { return self.call(method, &request).await };
+        let limit = self.connection.timeout();
+        let is_transient = |kind| {
+            [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded]
+                .map(ErrorKind::from)
+                .contains(&kind)
+        };
+        let attempts = async {
+            let number = session.next_number().await;
+            request.set_session(number.wire);
+            loop {
+                match self.call(method, &request).await {
+                    Err(kind) if is_transient(kind) => sleep(RETRY_PAUSE).await,
+                    answer => return answer,
+                }
+            }
+        };
+        // Boxed, so that a run without sessions has smaller tasks.
+        let answer = Box::pin(timeout(limit, attempts)).await;
+        answer.unwrap_or_else(|_| self.noted(Err(ErrorKind::TIMEOUT)))
+    }
+
+    /// Acquires a lock as the libraries do, and releases it.
+    async fn lock_and_unlock(&mut self, name: Bytes) -> Result<(), ErrorKind> {
+        let (methods, keyspace) = (self.methods.clone(), self.messages.keyspace.to_string());
+        let (limit, begun) = (self.connection.timeout(), Instant::now());
+        let request = pb::LockRequest {
+            name: name.clone(),
+            keyspace: keyspace.clone(),
+            ttl_ms: LOCK_TTL_MS,
+            wait_ms: FIRST_WAIT_MS,
+            ..Default::default()
+        };
+        let pb::LockResponse { mut held, token, .. } =
+            self.write(&methods.lock, request.clone()).await?;
+        let mut outcome = found(held);
+        while !held {
+            // A part of the time limit, so that the response is not late.
+            let wait_ms = limit.saturating_sub(begun.elapsed()).min(limit / 4).as_millis() as i64;
+            let again = pb::LockRequest { token, wait_ms, ..request.clone() };
+            let answer = match wait_ms {
+                0 => Err(ErrorKind::TIMEOUT),
+                _ => self.call::<_, pb::LockResponse>(&methods.lock, &again).await,
+            };
+            match answer {
+                Ok(answer) => held = answer.held,
+                Err(kind) => {
+                    outcome = Err(kind);
+                    break;
+                }
+            }
+        }
+        // A client that gives up must leave the queue, or it would get the lock and block others.
+        let unlock = pb::UnlockRequest { name, keyspace, token, session: None };
+        let unlocked = self.write::<_, pb::UnlockResponse>(&methods.unlock, unlock).await;
+        ErrorKind::worse(outcome, unlocked.map(drop))
+    }
+
     /// Sends an operation as a call of its own.
     async fn unary(&mut self, operation: Operation) -> Result<(), ErrorKind> {
-        let Self { connection, messages, methods, .. } = self;
-        let answer = match messages.of(operation) {
+        let methods = self.methods.clone();
+        let answer = match self.messages.of(operation) {
             Wire::Get(get) => {
-                let get = messages.with_options(get);
-                connection.unary(&methods.get, &get).await.map(|it: pb::GetResponse| it.found)
+                let get = self.messages.with_options(get);
+                self.call(&methods.get, &get).await.map(|it: pb::GetResponse| it.found)
             }
-            Wire::Set(set) => {
-                connection.unary(&methods.set, &set).await.map(|_: pb::SetResponse| true)
-            }
+            Wire::Set(set) => self.write(&methods.set, set).await.map(|_: pb::SetResponse| true),
             Wire::Increment(add) => {
-                let answer = connection.unary(&methods.increment, &add).await;
+                let answer = self.write(&methods.increment, add).await;
                 answer.map(|_: pb::IncrementResponse| true)
             }
             Wire::Edit(edit) => {
-                connection.unary(&methods.edit, &edit).await.map(|_: pb::ElementsResponse| true)
+                self.write(&methods.edit, edit).await.map(|_: pb::ElementsResponse| true)
             }
             Wire::Take(take) => {
-                let answer = connection.unary(&methods.take, &take).await;
+                let answer = self.write(&methods.take, take).await;
                 answer.map(|it: pb::ElementsResponse| !it.elements.is_empty())
             }
-            _ => Err(tonic::Code::Unimplemented.into()),
+            _ => Err(Code::Unimplemented.into()),
         };
-        found(self.noted(answer)?)
+        found(answer?)
     }
 }
 
@@ -283,7 +431,10 @@ impl Target for ShardTarget {
     }
 
     async fn other(&mut self, other: Other, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
-        self.unary(Operation::Other(other, key, value)).await
+        match other {
+            Other::Lock => Box::pin(self.lock_and_unlock(key)).await,
+            _ => self.unary(Operation::Other(other, key, value)).await,
+        }
     }
 
     async fn batch(&mut self, operations: Vec<Operation>) -> Result<(), ErrorKind> {
@@ -291,14 +442,14 @@ impl Target for ShardTarget {
         let one = |operation| BatchOperation { operation: Some(self.messages.of(operation)) };
         let operations = operations.into_iter().map(one).collect();
         let request = BatchRequest { operations, read: Some(self.messages.read), session: None };
-        let answer = self.connection.unary(&self.methods.batch, &request).await;
-        let BatchResponse { results, .. } = self.noted(answer)?;
+        let methods = self.methods.clone();
+        let BatchResponse { results, .. } = self.write(&methods.batch, request).await?;
         if results.len() != asked {
             return Err(ErrorKind::BAD_ANSWER);
         }
         let result = |result: pb::BatchResult| match result.result {
             Some(batch_result::Result::Get(get)) => found(get.found),
-            Some(batch_result::Result::Error(error)) => Err(tonic::Code::from(error.code).into()),
+            Some(batch_result::Result::Error(error)) => Err(Code::from(error.code).into()),
             Some(_) => Ok(()),
             None => Err(ErrorKind::BAD_ANSWER),
         };
@@ -352,9 +503,7 @@ impl Pipe for LarderPipe {
         into.extend(self.received.drain(..).map(|answer| {
             let result = match answer.result {
                 Some(pipeline_response::Result::Get(get)) => found(get.found),
-                Some(pipeline_response::Result::Error(error)) => {
-                    Err(tonic::Code::from(error.code).into())
-                }
+                Some(pipeline_response::Result::Error(error)) => Err(Code::from(error.code).into()),
                 Some(_) => Ok(()),
                 None => Err(ErrorKind::BAD_ANSWER),
             };

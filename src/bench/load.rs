@@ -176,7 +176,12 @@ fn loaded(joined: Option<Result<Result<(), ErrorKind>, tokio::task::JoinError>>)
 async fn load_batch<T: Target>(mut target: T, operations: Vec<Operation>) -> Result<(), ErrorKind> {
     let mut attempt = 1;
     loop {
-        match target.batch(operations.clone()).await {
+        let result = match &operations[..] {
+            // A batch has no room for a large value.
+            [Operation::Set { key, value }] => target.set(key.clone(), value.clone()).await,
+            _ => target.batch(operations.clone()).await,
+        };
+        match result {
             Err(_) if attempt < LOAD_ATTEMPTS => sleep(ERROR_PAUSE * 10 * attempt).await,
             result => return result,
         }

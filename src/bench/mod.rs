@@ -28,8 +28,8 @@
 //!   because on a small machine the harness takes CPU from the server that it measures.
 //! * Each operation is counted once: as a success, or as one error. Both count in the latencies.
 //!
-//! Not here: starting servers (`benches/compare`), retries (a failed operation counts as an error),
-//! and the flags (`cmd`).
+//! Not here: starting servers (`benches/compare`), and the flags (`cmd`). Only writes in
+//! [`Sessions`] are retried. Any other failed operation counts as an error.
 
 mod grpc;
 mod info;
@@ -41,6 +41,7 @@ mod report;
 mod routed;
 mod search;
 mod servers;
+mod session;
 mod stats;
 pub mod svg;
 mod target;
@@ -50,7 +51,9 @@ mod workload;
 pub use self::{
     grpc::{GrpcConnection, GrpcMethod, GrpcStream},
     info::{Info, MemoryUse},
-    larder::{Connected, LarderOptions, LarderTarget, ReadConsistency, ShardTarget, connect},
+    larder::{
+        Connected, LarderOptions, LarderTarget, ReadConsistency, Sessions, ShardTarget, connect,
+    },
     load::{drive, drive_until, load, run},
     redis::{RedisLogin, RedisTarget},
     report::{Latency, Progress, Report},

@@ -7,18 +7,28 @@ use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout},
+};
 use tonic::Code;
 
 use super::{
     ErrorKind, Info, Operation, Other, Pipe, Target, leader,
-    workload::{CACHE_TTL_MS, WINDOW_MS},
+    workload::{CACHE_TTL_MS, LOCK_TTL_MS, WINDOW_MS},
 };
 use crate::{
     client::{ClientKeys, Endpoint},
     error::{Error, Result},
     net::{Connector, RedisConnection, RedisReply},
 };
+
+/// Releases a lock, and returns 0 if its token has changed.
+const UNLOCK: &[u8] =
+    b"if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+
+/// The pause between two attempts to acquire a lock. Redis has no queue for locks.
+const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// One sender on one connection. Clones take turns.
 ///
@@ -146,6 +156,45 @@ impl RedisTarget {
         asked.await?
     }
 
+    /// The most bytes of a value. `None` if the server refuses `CONFIG GET`.
+    pub async fn value_limit(&self) -> Option<u64> {
+        let asked = self.with_connection(async |connection| {
+            connection.wire.send(&[b"CONFIG", b"GET", b"proto-max-bulk-len"]);
+            let head = connection.wire.reply(scan).await.map_err(|error| broken(&error))??;
+            let mut value = Bytes::new();
+            for _ in 0..head.1 {
+                value = connection.text().await??;
+            }
+            Ok(value)
+        });
+        str::from_utf8(&asked.await.ok()?).ok()?.parse().ok()
+    }
+
+    /// Acquires a lock by `SET NX PX` with a token, and releases it by a script.
+    async fn lock_and_unlock(&self, name: &[u8]) -> Result<(), ErrorKind> {
+        let (token, ttl) = (format!("{:016x}", rand::random::<u64>()), LOCK_TTL_MS.to_string());
+        let (deadline, mut outcome) = (Instant::now() + self.server.timeout, Ok(()));
+        loop {
+            match self.ask(&[b"SET", name, token.as_bytes(), b"NX", b"PX", ttl.as_bytes()]).await {
+                Ok(_) => break,
+                Err(ErrorKind::MISS) if Instant::now() + LOCK_RETRY < deadline => {
+                    outcome = Err(ErrorKind::MISS);
+                    sleep(LOCK_RETRY).await;
+                }
+                Err(ErrorKind::MISS) => return Err(ErrorKind::TIMEOUT),
+                Err(kind) => return Err(kind),
+            }
+        }
+        match self.ask(&[b"EVAL", UNLOCK, b"1", name, token.as_bytes()]).await {
+            // As NOT_HELD in gRPC.
+            Ok(deleted) if deleted == "0" => Err(Code::FailedPrecondition.into()),
+            Ok(_) => outcome,
+            // After a redirect, the operation would wait for its own lock.
+            Err(ErrorKind::MOVED) => Err(Code::Unavailable.into()),
+            Err(kind) => Err(kind),
+        }
+    }
+
     /// Sends all operations at once, and waits for their replies.
     async fn exchange(&self, operations: &[Operation]) -> Result<(), ErrorKind> {
         let exchanged = self.with_connection(async |connection| {
@@ -216,7 +265,10 @@ impl Target for RedisTarget {
     }
 
     async fn other(&mut self, other: Other, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
-        self.exchange(&[Operation::Other(other, key, value)]).await
+        match other {
+            Other::Lock => self.lock_and_unlock(&key).await,
+            _ => self.exchange(&[Operation::Other(other, key, value)]).await,
+        }
     }
 
     /// Pipelined: sends all requests without waiting in between.
@@ -312,6 +364,7 @@ impl Connection {
             Operation::Other(Other::Push, key, value) => send(&[b"RPUSH", key, value]),
             Operation::Other(Other::Pop, key, _) => send(&[b"LPOP", key]),
             Operation::Other(Other::Delete, key, _) => send(&[b"DEL", key]),
+            Operation::Other(Other::Lock, ..) => unreachable!("validated: a lock goes alone"),
         }
         self.awaited.push_back(replies);
     }

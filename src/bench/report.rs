@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::{
-    ErrorKind, Mode, Options, Pacing, Search, Servers, load::Collected, stats::Class,
+    ErrorKind, Mode, Options, Pacing, Search, Servers, WorkloadKind, load::Collected, stats::Class,
     timeline::Point,
 };
 use crate::table::{Style, Table};
@@ -91,7 +91,7 @@ pub struct Report {
     pub rate_reached: Option<bool>,
     /// The measured time in seconds.
     pub measured_s: f64,
-    /// The requests among them that found a key missing, or a list empty.
+    /// The requests among them that found a key missing or a list empty, or waited for a lock.
     pub misses: u64,
     /// Latencies of all operations, also of those that failed. In a batch, each has the latency
     /// of the whole batch.
@@ -200,17 +200,19 @@ impl fmt::Display for Report {
             Mode::Pipeline { depth } => format!("pipelines of depth {depth}"),
             Mode::Batch { operations } => format!("batches of {operations}"),
         };
+        let is_lock = workload.kind == WorkloadKind::Lock;
+        let mode = if is_lock { "a lock and an unlock for each operation" } else { &mode };
         writeln!(f, "{clients} clients on {} connections, {pacing}, {mode}", self.connections)?;
-        writeln!(
-            f,
-            "{} keys ({}), values of {} bytes, seed {}, warm-up {:?}, duration {:?}",
-            workload.keys,
-            workload.distribution,
-            workload.value_bytes,
-            workload.seed,
-            warm_up,
-            duration
-        )?;
+        if workload.exactly_once {
+            writeln!(f, "exactly-once writes, with a session for each connection")?;
+        }
+        let (keys, distribution) = (workload.keys, workload.distribution);
+        if is_lock {
+            write!(f, "{keys} locks ({distribution})")?;
+        } else {
+            write!(f, "{keys} keys ({distribution}), values of {} bytes", workload.value_bytes)?;
+        }
+        writeln!(f, ", seed {}, warm-up {warm_up:?}, duration {duration:?}", workload.seed)?;
         let columns = ["request", "ops/s", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms", "max ms"];
         let mut table = Table::new(Style::Markdown, &columns, &columns[1..]);
         let row = |name: &str, throughput: String, latency: &Latency| {
@@ -238,7 +240,7 @@ impl fmt::Display for Report {
             self.longest_gap_ms, self.longest_gap_at_s
         )?;
         if self.misses > 0 {
-            write!(f, "{} misses, ", self.misses)?;
+            write!(f, "{} {}, ", self.misses, if is_lock { "waits for a lock" } else { "misses" })?;
         }
         f.write_str(if self.errors.is_empty() { "no errors" } else { "errors:" })?;
         for (kind, count) in &self.errors {

@@ -84,6 +84,10 @@ impl<T: Target> Routed<T> {
         &self.targets[self.routes.owner(slot(key))]
     }
 
+    pub(super) fn targets_mut(&mut self) -> &mut [T] {
+        &mut self.targets
+    }
+
     async fn send(&mut self, operation: Operation) -> Result<(), ErrorKind> {
         if let [only] = &mut self.targets[..] {
             return send_to(only, operation).await;

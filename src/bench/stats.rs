@@ -35,14 +35,16 @@ pub(super) enum Class {
     Increment,
     Push,
     Pop,
+    /// Acquiring a lock, and releasing it.
+    Lock,
     /// Any request that failed.
     Failed,
 }
 
 impl Class {
-    pub(super) const ALL: [Self; 8] = {
+    pub(super) const ALL: [Self; 9] = {
         use Class::*;
-        [Set, Get, Batch, Fill, Increment, Push, Pop, Failed]
+        [Set, Get, Batch, Fill, Increment, Push, Pop, Lock, Failed]
     };
 
     pub(super) fn of(operation: &Operation) -> Self {
@@ -53,6 +55,7 @@ impl Class {
             Operation::Other(Other::Increment | Other::Limit, ..) => Self::Increment,
             Operation::Other(Other::Push, ..) => Self::Push,
             Operation::Other(Other::Pop, ..) => Self::Pop,
+            Operation::Other(Other::Lock, ..) => Self::Lock,
         }
     }
 
@@ -65,6 +68,7 @@ impl Class {
             Self::Increment => "increment",
             Self::Push => "push",
             Self::Pop => "pop",
+            Self::Lock => "lock and unlock",
             Self::Failed => "failed",
         }
     }

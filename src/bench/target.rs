@@ -93,7 +93,8 @@ impl ErrorKind {
     pub const OVERLOAD: Self = Self("overload");
     /// Not answered in time.
     pub const TIMEOUT: Self = Self("timeout");
-    /// A read found no key, or a list was empty. The report counts that as a success.
+    /// A read found no key, a list was empty, or a lock was acquired only after a wait. The report
+    /// counts that as a success.
     pub const MISS: Self = Self("miss");
     /// Another node of a Redis Cluster has the key.
     pub const MOVED: Self = Self("moved");

@@ -7,7 +7,10 @@ use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use rand_distr::{Distribution as _, Uniform, Zipf};
 use serde::{Serialize, Serializer};
 
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    state::{LARGEST_VALUE_BYTES, MAX_VALUE_BYTES},
+};
 
 /// The most keys: six digits of base 32.
 const MAX_KEYS: u64 = 1 << 30;
@@ -15,9 +18,6 @@ const MAX_KEYS: u64 = 1 << 30;
 /// The most keys that are prepared in advance, with 16 bytes each. Further keys cost an allocation
 /// for each operation.
 const PREPARED_KEYS: u64 = 16 << 20;
-
-/// The longest value: the API's limit.
-const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// The most operations in a batch or in flight on a stream: the API's limit.
 const MAX_BATCH: u32 = 1024;
@@ -38,6 +38,9 @@ const VALUE_SLACK: usize = 4096;
 /// The TTL of an entry of the cache, and the window of the rate limiter.
 pub(super) const CACHE_TTL_MS: i64 = 60_000;
 pub(super) const WINDOW_MS: i64 = 1000;
+
+/// The TTL of a lock, as in the libraries. It frees the locks of a run that was killed.
+pub(super) const LOCK_TTL_MS: i64 = 10_000;
 
 /// The kinds of workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -63,6 +66,8 @@ pub enum WorkloadKind {
     RateLimit,
     /// Each client pushes a job to a list, and then pops one from it.
     Queue,
+    /// Each client acquires a lock, and then releases it.
+    Lock,
 }
 
 impl WorkloadKind {
@@ -79,6 +84,7 @@ impl WorkloadKind {
             Self::Counter => "counter",
             Self::RateLimit => "rate-limit",
             Self::Queue => "queue",
+            Self::Lock => "lock",
         }
     }
 }
@@ -154,11 +160,13 @@ pub struct Workload {
     pub prefix: String,
     /// How keys are chosen.
     pub distribution: Distribution,
-    /// Bytes per value, 0 to 1,048,576 (1 MiB).
+    /// Bytes per value, 0 to 64 MiB. A cluster may have a lower limit.
     pub value_bytes: usize,
     /// How operations are sent.
     #[serde(flatten)]
     pub mode: Mode,
+    /// Whether writes go through exactly-once sessions. The target must have them.
+    pub exactly_once: bool,
     /// The seed of all random choices.
     pub seed: u64,
 }
@@ -181,9 +189,9 @@ impl Workload {
                 self.prefix.len()
             )));
         }
-        if self.value_bytes > MAX_VALUE_BYTES {
+        if self.value_bytes > LARGEST_VALUE_BYTES {
             return Err(Error::Invalid(format!(
-                "a value has at most {MAX_VALUE_BYTES} bytes, not {}",
+                "a value has at most {LARGEST_VALUE_BYTES} bytes (64 MiB), not {}",
                 self.value_bytes
             )));
         }
@@ -200,8 +208,18 @@ impl Workload {
                 "zipf's theta must be a number from 0, not {theta}"
             )));
         }
+        if let Some(why) = self.conflict_with_sessions().filter(|_| self.exactly_once) {
+            return Err(Error::Invalid(why.into()));
+        }
         match self.mode {
             Mode::Unary => Ok(()),
+            _ if self.has_large_values() => Err(Error::Invalid(
+                "a value above 1 MiB needs a request of its own; use the mode unary".into(),
+            )),
+            _ if self.kind == WorkloadKind::Lock => Err(Error::Invalid(
+                "the workload lock waits for each lock before it releases it; use the mode unary"
+                    .into(),
+            )),
             _ if self.kind == WorkloadKind::Cache => Err(Error::Invalid(
                 "the workload cache waits for each read before it writes; use the mode unary"
                     .into(),
@@ -228,6 +246,34 @@ impl Workload {
         }
     }
 
+    /// Why the workload cannot run in exactly-once sessions.
+    fn conflict_with_sessions(&self) -> Option<&'static str> {
+        let is_queue = self.kind == WorkloadKind::Queue;
+        match self.mode {
+            _ if self.share_of_gets() == Some(1.0) => Some(
+                "only writes use a session, and this workload has none; leave --exactly-once out",
+            ),
+            _ if is_queue && self.has_large_values() => Some(
+                "a pop in a session returns at most 1 MiB; use a smaller --value-size, or leave \
+                 --exactly-once out",
+            ),
+            Mode::Pipeline { .. } => Some(
+                "the pipelines of the libraries have no session; use the mode unary or batch, or \
+                 leave --exactly-once out",
+            ),
+            Mode::Batch { .. } if is_queue || self.reads() => Some(
+                "a batch in a session cannot have reads or pops; use the mode unary, or the \
+                 workload set, counter or rate-limit",
+            ),
+            Mode::Unary | Mode::Batch { .. } => None,
+        }
+    }
+
+    /// Whether the values are above 1 MiB, which not every cluster accepts.
+    pub fn has_large_values(&self) -> bool {
+        self.value_bytes > MAX_VALUE_BYTES
+    }
+
     /// The key with this number, which is below [`Workload::keys`].
     pub fn key(&self, number: u64) -> String {
         // Hexadecimal, if six such digits are enough.
@@ -252,7 +298,7 @@ impl Workload {
             Mixed => Some(self.get_ratio),
             YcsbA => Some(0.5),
             YcsbB => Some(0.95),
-            Set | Cache | Counter | RateLimit | Queue => None,
+            Set | Cache | Counter | RateLimit | Queue | Lock => None,
         }
     }
 
@@ -307,6 +353,8 @@ pub enum Other {
     Push,
     /// Takes the first element of a list.
     Pop,
+    /// Acquires the lock with this name, waiting if necessary, and releases it. Only on its own.
+    Lock,
     /// Deletes a key after a run. Only in a batch.
     Delete,
 }
@@ -418,6 +466,7 @@ impl Stream {
             WorkloadKind::Cache => Other::Fill,
             WorkloadKind::Counter => Other::Increment,
             WorkloadKind::RateLimit => Other::Limit,
+            WorkloadKind::Lock => Other::Lock,
             WorkloadKind::Queue => {
                 self.pushed_to = Some(key.clone());
                 Other::Push

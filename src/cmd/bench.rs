@@ -7,6 +7,7 @@ mod capacity;
 mod redis_servers;
 mod reservation;
 mod run;
+mod value_limit;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -23,8 +24,9 @@ use crate::{
         RedisTarget, Routed, Workload, WorkloadKind,
     },
     client::ClientKeys,
+    config::ByteSize,
     error::{Error, Result},
-    state::DEFAULT_KEYSPACE_NAME,
+    state::{DEFAULT_KEYSPACE_NAME, MAX_VALUE_BYTES},
 };
 
 /// The variable with the URL of a Redis server.
@@ -32,6 +34,14 @@ pub(crate) const URL_VARIABLE: &str = "LARDER_BENCH_URL";
 
 /// Clients per connection by default.
 const CLIENTS_PER_CONNECTION: usize = 8;
+
+/// The default number of keys for values above 1 MiB. At the limit for values, these keys take an
+/// eighth of a node's memory.
+const LARGE_KEYS: u64 = 8;
+
+/// The default number of clients, and of requests in flight, for such values. Each request holds a
+/// copy of its value, and a shard replicates only one at a time.
+const LARGE_REQUESTS: usize = 4;
 
 /// How the keys of each run begin. A random part follows.
 const PREFIX: &str = "bench~";
@@ -58,6 +68,9 @@ Examples:
   larder bench --workload mixed --rate 2000                  latency at 2,000 operations a second
   larder bench --workload ycsb-b --max-p99 10ms              the highest rate with that latency
   larder bench --workload queue --keyspace jobs              in another keyspace, on any shard
+  larder bench --workload counter --exactly-once             increments in sessions, with retries
+  larder bench --workload lock --keys 1                      64 clients that contend for one lock
+  larder bench --workload mixed --value-size 4MiB            large values
   larder bench --mode pipeline --depth 128                   Sets on 64 streams, 128 in flight each
   larder bench --mode batch --batch 100                      Sets, 100 in each request
   larder bench --duration 30s --timeline failover.svg        a chart of throughput and latency
@@ -80,12 +93,18 @@ pub struct Args {
     /// The share of gets in the mixed workload, 0 to 1.
     #[arg(long, default_value_t = 0.9, value_name = "SHARE")]
     pub get_ratio: f64,
-    /// Number of keys, 1 to 1073741824 [default: 10000 or as many as fit, and 1 for a queue].
+    /// Number of keys or locks, 1 to 1073741824 [default: 10000 or as many as fit; 1 for a queue; 8
+    /// for values above 1MiB].
     #[arg(long, value_name = "N")]
     pub keys: Option<u64>,
-    /// Bytes per value, 0 to 1048576 [default: 256, and 1000 for YCSB].
+    /// The size of a value, such as 100 or 4MiB, up to `value_bytes` of `larder limits get`
+    /// [default: 256, and 1000 for YCSB].
     #[arg(long, value_name = "BYTES")]
-    pub value_size: Option<usize>,
+    pub value_size: Option<ByteSize>,
+    /// Write in exactly-once sessions, one for each connection, as the libraries do. A write is
+    /// sent again until its outcome is known or --timeout passes. Only with gRPC.
+    #[arg(long)]
+    pub exactly_once: bool,
     /// Run even if the keys do not fit, and evict other keys.
     #[arg(long)]
     pub evict: bool,
@@ -108,9 +127,9 @@ pub struct Args {
     #[arg(long, value_name = "N")]
     pub batch: Option<u32>,
     /// Number of clients. In the closed loop, each has one request in flight, or --depth
-    /// operations.
-    #[arg(long, default_value_t = 64, value_name = "N")]
-    pub clients: usize,
+    /// operations [default: 64, and 4 for values above 1MiB].
+    #[arg(long, value_name = "N")]
+    pub clients: Option<usize>,
     /// Number of connections, which the clients share [default: one for 8 clients, or for each
     /// Redis client]. Clients of one Redis connection take turns.
     #[arg(long, value_name = "N")]
@@ -123,9 +142,9 @@ pub struct Args {
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, group = "open_loop")]
     pub max_p99: Option<Duration>,
     /// Open loop: the most requests in flight. Beyond it, requests are not sent and count as
-    /// "overload".
-    #[arg(long, default_value_t = 4096, value_name = "N", requires = "open_loop")]
-    pub max_in_flight: usize,
+    /// "overload" [default: 4096, and 4 for values above 1MiB].
+    #[arg(long, value_name = "N", requires = "open_loop")]
+    pub max_in_flight: Option<usize>,
     /// Warm-up time before measuring, for example 2s.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     pub warm_up: Duration,
@@ -185,6 +204,8 @@ pub enum WorkloadArg {
     RateLimit,
     /// Each client pushes a job to a list, and pops one.
     Queue,
+    /// Each client acquires a lock and releases it. With the Redis protocol: SET NX PX, then EVAL.
+    Lock,
 }
 
 /// See [`Mode`].
@@ -211,6 +232,18 @@ pub enum DistributionArg {
 const TOGETHER: u32 = 64;
 
 impl Args {
+    fn has_large_values(&self) -> bool {
+        self.value_size.is_some_and(|size| size.0 > MAX_VALUE_BYTES as u64)
+    }
+
+    fn clients(&self) -> usize {
+        self.clients.unwrap_or(if self.has_large_values() { LARGE_REQUESTS } else { 64 })
+    }
+
+    fn max_in_flight(&self) -> usize {
+        self.max_in_flight.unwrap_or(if self.has_large_values() { LARGE_REQUESTS } else { 4096 })
+    }
+
     /// The mode, with its number of operations.
     ///
     /// # Errors
@@ -238,7 +271,7 @@ impl Args {
     /// Converts the flags to the harness's options. `timeout` limits each request.
     ///
     /// # Errors
-    /// If a flag belongs to another mode.
+    /// If a flag belongs to another mode, workload or protocol.
     pub fn options(&self, target: String, timeout: Duration) -> Result<Options> {
         use WorkloadKind::*;
         let kind = match self.workload {
@@ -252,33 +285,50 @@ impl Args {
             WorkloadArg::Counter => Counter,
             WorkloadArg::RateLimit => RateLimit,
             WorkloadArg::Queue => Queue,
+            WorkloadArg::Lock => Lock,
         };
         let is_ycsb = matches!(kind, YcsbA | YcsbB | YcsbC);
         if self.max_p99.is_some() && self.mode == Some(ModeArg::Pipeline) {
             let why = "a pipeline supports only the closed loop; leave --max-p99 out";
             return Err(Error::Invalid(why.into()));
         }
+        if self.exactly_once && self.protocol() == ProtocolArg::Redis {
+            let why = "the Redis protocol has no exactly-once sessions; leave --exactly-once out, \
+                       or give the nodes' gRPC ports in --endpoints, without a URL or --protocol";
+            return Err(Error::Invalid(why.into()));
+        }
+        let value_bytes = match (kind, self.value_size) {
+            (Lock, Some(_)) => {
+                return Err(Error::Invalid("a lock has no value; leave --value-size out".into()));
+            }
+            (Lock, None) => 0,
+            (_, Some(size)) => usize::try_from(size.0).unwrap_or(usize::MAX),
+            (_, None) if is_ycsb => 1000,
+            (_, None) => 256,
+        };
+        let usual_keys = if self.has_large_values() { LARGE_KEYS } else { 10_000 };
         Ok(Options {
             target,
             workload: Workload {
                 kind,
                 get_ratio: self.get_ratio,
-                keys: self.keys.unwrap_or(if kind == Queue { 1 } else { 10_000 }),
+                keys: self.keys.unwrap_or(if kind == Queue { 1 } else { usual_keys }),
                 prefix: own_prefix(),
                 distribution: match self.distribution {
                     Some(DistributionArg::Uniform) => Distribution::Uniform,
                     None if !is_ycsb && kind != Cache => Distribution::Uniform,
                     Some(DistributionArg::Zipf) | None => Distribution::Zipf { theta: self.theta },
                 },
-                value_bytes: self.value_size.unwrap_or(if is_ycsb { 1000 } else { 256 }),
+                value_bytes,
                 mode: self.mode()?,
+                exactly_once: self.exactly_once,
                 seed: self.seed,
             },
             pacing: match self.rate {
                 None => Pacing::Closed,
-                Some(rate) => Pacing::Open { rate, max_in_flight: self.max_in_flight },
+                Some(rate) => Pacing::Open { rate, max_in_flight: self.max_in_flight() },
             },
-            clients: self.clients,
+            clients: self.clients(),
             warm_up: self.warm_up,
             duration: self.duration,
             timeout,
@@ -308,7 +358,7 @@ impl Args {
                 .unwrap_or_default(),
             connections: self
                 .connections
-                .unwrap_or_else(|| self.clients.div_ceil(CLIENTS_PER_CONNECTION)),
+                .unwrap_or_else(|| self.clients().div_ceil(CLIENTS_PER_CONNECTION)),
             spread: self.spread,
             consistency: match self.consistency {
                 ConsistencyName::Linearizable => ReadConsistency::Linearizable,
@@ -328,8 +378,8 @@ impl Args {
         timeout: Duration,
     ) -> Result<(Vec<Routed<RedisTarget>>, RedisServers), Failure> {
         let wrong = |why: &str| Failure::from(Error::Invalid(why.into()));
-        let count = self.connections.unwrap_or(self.clients);
-        if count < self.clients && self.mode == Some(ModeArg::Pipeline) {
+        let count = self.connections.unwrap_or(self.clients());
+        if count < self.clients() && self.mode == Some(ModeArg::Pipeline) {
             let why =
                 "a Redis pipeline needs a connection for each client; leave --connections out";
             return Err(wrong(why));

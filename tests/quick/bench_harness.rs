@@ -45,6 +45,7 @@ fn workload(kind: WorkloadKind) -> Workload {
         distribution: Distribution::Uniform,
         value_bytes: 100,
         mode: Mode::Unary,
+        exactly_once: false,
         seed: 7,
     }
 }
@@ -139,7 +140,7 @@ fn a_request_past_a_limit_gets_a_clear_error() {
     let wrong = [
         Workload { keys: 0, ..base() },
         Workload { keys: u64::MAX, ..base() },
-        Workload { value_bytes: (1 << 20) + 1, ..base() },
+        Workload { value_bytes: (64 << 20) + 1, ..base() },
         Workload { get_ratio: f64::NAN, ..base() },
         Workload { distribution: Distribution::Zipf { theta: -1.0 }, ..base() },
         Workload { distribution: Distribution::Zipf { theta: f64::INFINITY }, ..base() },
@@ -635,7 +636,7 @@ fn a_ratio_is_the_median_of_those_of_neighbouring_slices() {
     assert!(samples(vec![]).entry().is_none());
     let table = ratio::table(std::slice::from_ref(&entry)).to_string();
     assert!(table.contains("3.00 (1.00 to 3.00, 88 % sure)"), "{table}");
-    let svg = ratio::chart(&[entry]);
+    let svg = ratio::chart(&[entry], "Clients connect to all nodes.");
     assert!(svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>") && svg.contains("set"));
 }
 
@@ -751,6 +752,28 @@ async fn the_command_runs_and_writes_its_report() {
         assert!(
             matches!(&refused, Err(Error::Invalid(text)) if text.contains("requires --mode")),
             "{wrong}"
+        );
+    }
+    // A combination that cannot work says what to do.
+    for (wrong, advice) in [
+        ("--exactly-once --protocol redis", "gRPC ports"),
+        ("--exactly-once redis://127.0.0.1:0", "gRPC ports"),
+        ("--exactly-once --workload get", "leave --exactly-once out"),
+        ("--exactly-once --mode pipeline", "use the mode unary or batch"),
+        ("--exactly-once --workload mixed --batch 5", "use the mode unary"),
+        ("--exactly-once --workload queue --batch 5", "use the mode unary"),
+        ("--exactly-once --workload queue --value-size 2MiB", "a smaller --value-size"),
+        ("--workload lock --batch 5", "use the mode unary"),
+        ("--workload lock --mode pipeline", "use the mode unary"),
+        ("--workload lock --value-size 5", "leave --value-size out"),
+        ("--value-size 2MiB --mode pipeline", "use the mode unary"),
+        ("--value-size 65MiB", "at most 67108864 bytes"),
+    ] {
+        let args = CommandLine::try_parse_from(format!("bench {wrong}").split(' ')).unwrap().bench;
+        let refused = args.options(String::new(), timeout).and_then(|options| options.validate());
+        assert!(
+            matches!(&refused, Err(Error::Invalid(text)) if text.contains(advice)),
+            "{wrong}: {refused:?}"
         );
     }
     // A wrong flag is reported before the command connects.

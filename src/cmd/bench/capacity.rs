@@ -22,6 +22,9 @@ const COUNTER_BYTES: u64 = 20;
 /// More than a list takes besides its elements, in bytes.
 const LIST_BYTES: u64 = 1024;
 
+/// The token of a lock in the Redis protocol, in bytes.
+const TOKEN_BYTES: u64 = 16;
+
 /// The shards on which a run could evict keys of its keyspace or database.
 #[derive(Debug, Default)]
 pub(super) struct Capacity(Vec<Owner>);
@@ -104,7 +107,8 @@ impl Capacity {
     /// How many keys fit, whatever the random prefix of a run is.
     fn fitting_keys(&self, cost: Cost) -> u64 {
         let fitting = |owner: &Owner| {
-            let keys = owner.free_bytes.saturating_sub(cost.fixed) / cost.per_key;
+            let spare = owner.free_bytes.checked_sub(cost.fixed);
+            let keys = spare.map_or(0, |spare| spare.checked_div(cost.per_key).unwrap_or(u64::MAX));
             let slots = owner.slots.iter().filter(|has| **has).count() as u64;
             // A shard's share of the keys varies. Allow for four standard deviations.
             let mean = keys.saturating_sub(4 * keys.isqrt());
@@ -188,9 +192,15 @@ impl Cost {
         let (value, jobs) = match workload.kind {
             WorkloadKind::Counter | WorkloadKind::RateLimit => (COUNTER_BYTES, 0),
             WorkloadKind::Queue => (LIST_BYTES, in_flight * (value + ENTRY_OVERHEAD_BYTES)),
+            WorkloadKind::Lock => (TOKEN_BYTES, 0),
             _ => (value, 0),
         };
         let per_key = workload.key(0).len() as u64 + value + ENTRY_OVERHEAD_BYTES;
+        if workload.kind == WorkloadKind::Lock {
+            // A key exists only while a client holds its lock.
+            let held = in_flight.min(workload.keys) * per_key;
+            return Self { per_key: 0, fixed: held + RESERVATION_BYTES };
+        }
         Self { per_key, fixed: jobs + RESERVATION_BYTES }
     }
 }

@@ -15,16 +15,18 @@ use super::{
     Args, ProtocolArg,
     capacity::Capacity,
     reservation::{Reservation, Store},
+    value_limit,
 };
 use crate::{
     bench::{
-        Operation, Options, Other, Pacing, Probe, Progress, Reading, RedisTarget, Report, Routed,
-        Search, Servers, Target, Workload, connect, drive_until, load,
+        LarderTarget, Mode, Operation, Options, Other, Pacing, Probe, Progress, Reading,
+        RedisTarget, Report, Routed, Search, Servers, Sessions, Target, Workload, WorkloadKind,
+        connect, drive_until, load,
     },
     client::{Applied, Client, ClientKeys, Endpoint, Options as ClientOptions},
     cmd::{
         Failure, Printer,
-        output::complain,
+        output::{complain, count},
         signals::{Signals, ended_by},
     },
     error::Error,
@@ -64,19 +66,31 @@ pub async fn run(
             let client = client(&endpoints, keys.clone())?.keyspace(&keyspace);
             let connected = connect(&args.larder(endpoints, keys, timeout)).await?;
             options.target = connected.target;
+            let workload = &options.workload;
+            if workload.exactly_once && workload.mode != Mode::Unary && connected.is_spread {
+                return Err(Failure::from(Error::Invalid(format!(
+                    "a batch in a session needs keys of one hash slot, because the keyspace \
+                     {keyspace} is spread; use the mode unary, or leave --exactly-once out"
+                ))));
+            }
+            value_limit::check_cluster(&client, workload).await?;
+            // The locks of gRPC are no keys, and evict none.
+            let has_keys = workload.kind != WorkloadKind::Lock;
             let mut reservation = None;
-            if !args.evict {
+            if has_keys && !args.evict {
                 let capacity = Capacity::of_keyspace(&client, &keyspace).await?;
                 if args.keys.is_none() {
                     capacity.fit(&mut options);
                 }
                 reservation = capacity.reserve(&options, Store::Grpc(client.clone())).await?;
             }
-            let deleting = delete(&client, &options.workload.prefix);
+            let deleting = async {
+                if has_keys { delete(&client, &options.workload.prefix).await } else { Ok(()) }
+            };
             let (client, nodes) = (client.with_timeout(PROBE_TIMEOUT), connected.nodes);
             let probe = Probe::Larder { client, keyspace, nodes };
             let run = Run::new(args, &connected.connections, &options, probe);
-            Reservation::hold(reservation, run.until_deleted(deleting)).await?
+            Reservation::hold(reservation, run.with_sessions(deleting)).await?
         }
         ProtocolArg::Redis => {
             let (connections, all) = args.redis(&endpoints, keys.as_ref(), timeout).await?;
@@ -86,6 +100,7 @@ pub async fn run(
             if all.is_cluster() {
                 printer.note(&format!("the Redis Cluster has the nodes {}", names.join(" ")));
             }
+            value_limit::check_redis(&all, &options.workload).await?;
             let mut reservation = None;
             if !args.evict {
                 let capacity = Capacity::of_redis(&all).await?;
@@ -139,6 +154,8 @@ pub async fn run(
 /// A load on open connections.
 struct Run<'a, T> {
     connections: &'a [T],
+    /// Connections without a session, which preload the keys.
+    loaders: &'a [T],
     options: &'a Options,
     max_p99: Option<Duration>,
     max_in_flight: usize,
@@ -147,10 +164,33 @@ struct Run<'a, T> {
     stop: CancellationToken,
 }
 
+impl Run<'_, LarderTarget> {
+    /// As [`Run::until_deleted`], in exactly-once sessions if the workload has them.
+    async fn with_sessions(
+        self,
+        deleting: impl Future<Output = Result<(), String>>,
+    ) -> Result<(Report, Option<i32>), Failure> {
+        if !self.options.workload.exactly_once {
+            return self.until_deleted(deleting).await;
+        }
+        let sessions = Sessions::open(self.connections).await?;
+        // Sessions first: then the cluster refuses the writes that are still on their way.
+        let cleanup = async {
+            if let left @ 1.. = sessions.close().await {
+                let left = count(left as u64, "session");
+                complain(&format!("cannot close {left}; a session expires after 10 idle minutes"));
+            }
+            deleting.await
+        };
+        Run { connections: &sessions.connections, ..self }.until_deleted(cleanup).await
+    }
+}
+
 impl<'a, T: Target> Run<'a, T> {
     fn new(args: &Args, connections: &'a [T], options: &'a Options, probe: Probe) -> Self {
-        let (max_p99, max_in_flight) = (args.max_p99, args.max_in_flight);
-        Self { connections, options, max_p99, max_in_flight, probe, stop: CancellationToken::new() }
+        let (max_p99, max_in_flight) = (args.max_p99, args.max_in_flight());
+        let stop = CancellationToken::new();
+        Self { connections, loaders: connections, options, max_p99, max_in_flight, probe, stop }
     }
 
     /// Runs the load, and then deletes its keys. A signal ends the load, and is returned with the
@@ -187,8 +227,7 @@ impl<'a, T: Target> Run<'a, T> {
     async fn measure(&self) -> Result<Option<Report>, Failure> {
         let (empty, workload) = (self.probe.read().await, &self.options.workload);
         if workload.reads()
-            && let Some(loaded) =
-                self.stop.run_until_cancelled(load(self.connections, workload)).await
+            && let Some(loaded) = self.stop.run_until_cancelled(load(self.loaders, workload)).await
         {
             loaded?;
         }

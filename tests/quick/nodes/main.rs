@@ -8,6 +8,7 @@
 )]
 
 mod atomic_reads;
+mod bench;
 mod client_limits;
 mod discovery;
 mod divergence;

@@ -1,0 +1,187 @@
+//! `larder bench` loads real nodes as the libraries do, and leaves nothing behind.
+
+use std::{
+    process::{Command, Output, Stdio},
+    time::Duration,
+};
+
+use larder::bench::{
+    self, Distribution, LarderOptions, Mode, Pacing, ReadConsistency, Sessions, Workload,
+    WorkloadKind,
+};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use crate::harness::{Cluster, Node, Options, PATIENCE, eventually, larder, said};
+
+const GRPC: u16 = 0;
+const REDIS: u16 = 3;
+
+/// Its limit for values is 8 MiB.
+async fn one_node() -> Cluster {
+    Cluster::start(&Options { nodes: 1, ..Options::with("--memory-limit", "512Mi") }).await
+}
+
+fn command(cluster: &Cluster, port: u16, arguments: &str) -> Command {
+    let endpoints: Vec<_> = cluster.nodes.iter().map(|node| node.socket(port)).collect();
+    let mut command = larder();
+    command.args(arguments.split(' ')).args(["--timeout=60s", "--endpoints", &endpoints.join(",")]);
+    command.args((port == REDIS).then_some("--protocol=redis"));
+    command
+}
+
+async fn run(cluster: &Cluster, port: u16, arguments: &str) -> Output {
+    let mut command = command(cluster, port, arguments);
+    tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
+}
+
+async fn json(cluster: &Cluster, arguments: &str) -> Value {
+    let output = run(cluster, GRPC, &format!("{arguments} --output json")).await;
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)))
+}
+
+/// Repeats a run until the count at `pointer` is above 0, which a busy host may prevent. No run may
+/// have an error.
+async fn report(cluster: &Cluster, port: u16, flags: &str, pointer: &str) -> Value {
+    let arguments = format!("bench {flags} --warm-up 0s --duration 500ms --output json");
+    eventually(pointer, PATIENCE, async || {
+        let output = run(cluster, port, &arguments).await;
+        let report: Value =
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)));
+        assert_eq!(report["errors"], serde_json::json!({}), "{flags}: {}", said(&output));
+        let count = report.pointer(pointer).and_then(Value::as_u64);
+        if count > Some(0) { Ok(report) } else { Err(said(&output)) }
+    })
+    .await
+}
+
+async fn assert_nothing_is_left(cluster: &Cluster) {
+    assert_eq!(run(cluster, GRPC, "scan").await.stdout, b"");
+    assert_eq!(json(cluster, "session list").await["sessions"], serde_json::json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_connection_writes_in_a_session_that_a_signal_closes() {
+    let cluster = one_node().await;
+    let arguments = "bench --exactly-once --clients 4 --connections 2 --warm-up 0s --duration 1h";
+    let mut bench = command(&cluster, GRPC, arguments);
+    let bench = bench.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    eventually("two sessions with outcomes", PATIENCE, async || {
+        let listed = json(&cluster, "session list").await;
+        let sessions = listed["sessions"].as_array().unwrap().iter();
+        let used = sessions.filter(|session| session["outcomes"].as_u64() > Some(0)).count();
+        if used == 2 { Ok(()) } else { Err(listed.to_string()) }
+    })
+    .await;
+    kill_process(Pid::from_child(&bench), Signal::INT).unwrap();
+    let output = tokio::task::spawn_blocking(|| bench.wait_with_output().unwrap()).await.unwrap();
+    assert!(said(&output).contains("exactly-once writes"), "{}", said(&output));
+    assert_nothing_is_left(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_write_runs_in_a_session() {
+    let cluster = one_node().await;
+    for flags in [
+        "--workload ycsb-a --keys 100",
+        "--workload queue",
+        "--workload lock",
+        "--workload rate-limit --batch 8",
+        // More writes than a session may have in flight.
+        "--workload counter --clients 300 --connections 1",
+    ] {
+        let report =
+            report(&cluster, GRPC, &format!("--exactly-once {flags}"), "/operations").await;
+        assert_eq!(report["conditions"]["workload"]["exactly_once"], true);
+    }
+    assert_nothing_is_left(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
+    let mut cluster = Cluster::start(&Options::default()).await;
+    let how = LarderOptions {
+        endpoints: cluster.nodes.iter().map(Node::endpoint).collect(),
+        keyspace: String::new(),
+        connections: 2,
+        spread: false,
+        consistency: ReadConsistency::Linearizable,
+        timeout: PATIENCE,
+        keys: None,
+    };
+    let workload = Workload {
+        kind: WorkloadKind::Counter,
+        get_ratio: 0.0,
+        keys: 1,
+        prefix: "key-".into(),
+        distribution: Distribution::Uniform,
+        value_bytes: 0,
+        mode: Mode::Unary,
+        exactly_once: true,
+        seed: 1,
+    };
+    let get = format!("get {}", workload.key(0));
+    let options = bench::Options {
+        target: String::new(),
+        workload,
+        pacing: Pacing::Closed,
+        clients: 16,
+        warm_up: Duration::ZERO,
+        duration: Duration::from_secs(3600),
+        timeout: PATIENCE,
+    };
+    let counter = async |cluster: &Cluster| {
+        let printed = String::from_utf8(run(cluster, GRPC, &get).await.stdout).unwrap();
+        printed.trim().parse::<u64>().ok()
+    };
+    let grows = async |cluster: &Cluster| {
+        let mut first = None;
+        eventually("100 more increments", PATIENCE, async || {
+            let now = counter(cluster).await.ok_or("no counter")?;
+            if now >= *first.get_or_insert(now) + 100 { Ok(()) } else { Err(now.to_string()) }
+        })
+        .await;
+    };
+    let sessions = Sessions::open(&bench::connect(&how).await.unwrap().connections).await.unwrap();
+    let (stop, on_progress) = (CancellationToken::new(), &mut |_: &bench::Progress| {});
+    let failover = async {
+        grows(&cluster).await;
+        let leader = cluster.leader().await;
+        cluster.nodes[leader].kill();
+        grows(&cluster).await;
+        stop.cancel();
+    };
+    let load = bench::drive_until(&sessions.connections, &options, on_progress, &stop);
+    let report = tokio::join!(load, failover).0.unwrap().unwrap();
+    assert!(report.errors.is_empty(), "{report}");
+    assert_eq!(counter(&cluster).await, Some(report.latency_ms.count), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_wait_for_one_lock_and_release_it() {
+    let cluster = one_node().await;
+    for port in [GRPC, REDIS] {
+        // The release of a lock that another client holds would be an error.
+        let report =
+            report(&cluster, port, "--workload lock --keys 1 --clients 4", "/misses").await;
+        let locks = &report["latency_ms_by_request"]["lock and unlock"]["count"];
+        assert!(locks.as_u64() > Some(1), "{report}");
+    }
+    assert_nothing_is_left(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_may_be_as_large_as_the_cluster_allows() {
+    let cluster = one_node().await;
+    for port in [GRPC, REDIS] {
+        let refused = run(&cluster, port, "bench --value-size 8388609").await;
+        assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
+        assert!(said(&refused).contains("at most --value-size 8388608"), "{}", said(&refused));
+        let flags = "--workload get --value-size 8MiB --keys 1 --clients 1";
+        let report = report(&cluster, port, flags, "/latency_ms/count").await;
+        assert_eq!(report["misses"], 0, "{report}");
+        assert!(report["servers"]["bytes_per_key"].as_f64() >= Some(8_388_608.0), "{report}");
+    }
+    assert_nothing_is_left(&cluster).await;
+}
