@@ -1,4 +1,4 @@
-"""Measures all published figures again, and rewrites them. Takes about 6 minutes after the builds.
+"""Measures all published figures again, and rewrites them. Takes some 15 minutes after the builds.
 
 compare: benches/compare/run --docs writes its tables to docs/benchmarks.md, its summary to
 README.md, and the charts docs/compare.svg and docs/zones.svg. Its --help says how it finds etcd,
@@ -18,6 +18,7 @@ import os
 import subprocess
 import sys
 import textwrap
+import time
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -84,8 +85,8 @@ def valkey() -> str:
 def compare(options: argparse.Namespace) -> None:
     command = [ROOT / "benches/compare/run", "--docs", "--larder", options.larder]
     command += ["--plain"] if options.plain else []
-    for flag in ("driver", "rounds", "seconds"):
-        if value := getattr(options, flag):
+    for flag in ("driver", "rounds", "seconds", "cache-mib"):
+        if value := getattr(options, flag.replace("-", "_")):
             command += [f"--{flag}", value]
     subprocess.run(command, env=os.environ | {"VALKEY": valkey()}, check=True)
 
@@ -171,8 +172,9 @@ def parse() -> argparse.Namespace:
     ]:
         group.add_argument(flag, type=binary, metavar="BINARY", help=text)
     parser.add_argument("--only", action="append", choices=PARTS, help="may be repeated")
-    parser.add_argument("--rounds", metavar="N", help="slices per system in the part compare (6)")
-    parser.add_argument("--seconds", metavar="N", help="the length of such a slice (0.25)")
+    parser.add_argument("--rounds", metavar="N", help="slices per system in the part compare (10)")
+    parser.add_argument("--seconds", metavar="N", help="the length of such a slice (0.5)")
+    parser.add_argument("--cache-mib", metavar="N", help="the size of the full cache there (128)")
     return parser.parse_args()
 
 
@@ -184,8 +186,10 @@ def main() -> None:
         sys.exit("benches/publish: the binary of a release cannot be built; see above")
     failed = []
     for name in options.only or PARTS:
+        begun = time.monotonic()
         try:
             PARTS[name](options)
+            print(f"benches/publish: {name} took {time.monotonic() - begun:.0f} s", file=sys.stderr)
         except (Failure, OSError, subprocess.CalledProcessError) as error:
             print(f"benches/publish: the part {name} failed: {error}", file=sys.stderr)
             failed.append(f"--only {name}")

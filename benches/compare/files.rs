@@ -13,6 +13,12 @@ pub(crate) fn write(path: &Path, content: &str) -> Result<()> {
 
 /// Replaces the generated block with this name in a document.
 pub(crate) fn insert(path: &Path, name: &str, text: &str) -> Result<()> {
+    let (before, after) = around(path, name)?;
+    write(path, &format!("{before}\n{}\n\n{after}", text.trim()))
+}
+
+/// The text before and after a generated block, with its markers.
+pub(crate) fn around(path: &Path, name: &str) -> Result<(String, String)> {
     let begin = format!("<!-- written by benches/publish: {name} -->\n");
     let old =
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -24,5 +30,5 @@ pub(crate) fn insert(path: &Path, name: &str, text: &str) -> Result<()> {
             path.display()
         );
     };
-    write(path, &format!("{before}{begin}\n{}\n\n{END}{after}", text.trim()))
+    Ok((format!("{before}{begin}"), format!("{END}{after}")))
 }

@@ -7,13 +7,17 @@
 //! alike, so the ratio of neighbouring slices is what counts. The report has the median of these
 //! ratios, its confidence interval (see `ratio`), and the CPU time per operation.
 //!
+//! With `--docs`, the rows take turns too, so that a drift of the machine reaches all of them, and
+//! their figures can be compared.
+//!
 //! The groups `uses-zones` and `zones` run afterwards, each with its own clusters, whose peer
-//! traffic is delayed. `zones` measures latency in round trips.
+//! traffic is delayed. `zones` measures latency in round trips. `tail` measures a full cache at a
+//! fixed rate.
 //!
 //! # Output
 //! Tables on standard output; `report.json` (the ratios), `bars.json` (the performance targets),
 //! `details.json` (every slice), `report.md` and `report.svg`. The group `zones` writes
-//! `zones.json`, `zones.md` and `zones.svg`.
+//! `zones.json`, `zones.md` and `zones.svg`, and the group `tail` writes `tail.md`.
 //!
 //! # Validation
 //! `--before BINARY` compares with another Larder binary instead of the other systems. With the
@@ -39,6 +43,7 @@ mod redis;
 mod resources;
 mod rows;
 mod system;
+mod tail;
 mod uses;
 mod waitaof;
 mod zones;
@@ -54,7 +59,7 @@ use self::{
     bars::Alone,
     measure::{Measured, Pace, measure},
     outcome::{Conditions, Outcome},
-    rows::{GROUPS, KEYS, NEW_GROUPS, Row, VALUE_BYTES, ZONE_ROUND_TRIP, rows},
+    rows::{GROUPS, KEYS, NOT_WITH_BEFORE, Row, VALUE_BYTES, ZONE_ROUND_TRIP, rows},
     system::{Programs, System, Systems},
     waitaof::PERIOD_MS,
 };
@@ -66,9 +71,14 @@ const FULL: Pace =
 /// The slices with `--quick`.
 const QUICK: Pace = Pace { rounds: 10, slice: Duration::from_millis(500), ..FULL };
 
-/// The slices with `--docs`. A 95 % confidence interval needs at least six.
-const DOCS: Pace =
-    Pace { rounds: 6, slice: Duration::from_millis(250), lead_in: Duration::from_millis(100) };
+/// The slices with `--docs`.
+const DOCS: Pace = Pace { lead_in: Duration::from_millis(100), ..QUICK };
+
+/// With `--docs`, a row has so many rounds before the next row's turn: one in each order.
+const ROUNDS_PER_TURN: usize = 2;
+
+/// The groups that have their own clusters and reports.
+const APART: [&str; 2] = ["tail", "zones"];
 
 /// Time limit for a request to a node. etcd compacts its data for more than ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,13 +114,13 @@ struct Args {
     #[arg(long)]
     out: PathBuf,
     /// The project's directory, whose documentation gets the results. Measures only the published
-    /// rows, and allows no `--only` but `--only zones`.
+    /// rows, and allows no `--only` but `tail` and `zones`.
     #[arg(long, conflicts_with = "before")]
     docs: Option<PathBuf>,
     /// An empty directory on a disk, for the nodes' data and logs.
     #[arg(long)]
     state: PathBuf,
-    /// Numbers of clients for Sets and Gets: by default 1, 64 and 256, and with `--docs` 1 and 64.
+    /// Numbers of clients for Sets and Gets: by default 1, 64 and 256.
     #[arg(long, value_delimiter = ',', conflicts_with = "docs")]
     clients: Vec<usize>,
     /// Clients per connection.
@@ -125,27 +135,26 @@ struct Args {
     /// The round trip between two zones in milliseconds, for the group `zones`.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=200))]
     round_trip: u64,
+    /// The max memory in MiB, for the group `tail`. The length of its load grows with it.
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(16..=4096))]
+    cache_mib: u64,
 }
 
 impl Args {
     fn wants(&self, group: &str) -> bool {
         let chosen = self.only.is_empty() || self.only.iter().any(|only| only == group);
         chosen
-            && !(self.before.is_some() && NEW_GROUPS.contains(&group))
+            && !(self.before.is_some() && NOT_WITH_BEFORE.contains(&group))
             && !(self.docs.is_some() && group == "resources")
     }
 
     fn rows(&self) -> Vec<Row> {
-        let clients = match &self.clients[..] {
-            [] if self.docs.is_some() => &[1, 64],
-            [] => &[1, 64, 256][..],
-            given => given,
-        };
         let per_connection = usize::from(self.clients_per_connection);
-        let mut rows =
-            rows(|group| self.wants(group), clients, per_connection, self.before.is_some());
-        rows.retain(|row| self.docs.is_none() || row.is_published());
-        rows
+        if self.docs.is_some() {
+            return rows::published(per_connection);
+        }
+        let clients = if self.clients.is_empty() { &[1, 64, 256][..] } else { &self.clients };
+        rows(|group| self.wants(group), clients, per_connection, self.before.is_some())
     }
 }
 
@@ -199,10 +208,16 @@ fn start(args: &Args) -> Result<()> {
 
 async fn compare(args: &Args) -> Result<()> {
     if !GROUPS.iter().any(|group| args.wants(group)) {
-        bail!("nothing to measure: --before leaves out {}", NEW_GROUPS.join(" and "));
+        bail!("nothing to measure: --before leaves out {}", NOT_WITH_BEFORE.join(", "));
     }
-    if args.docs.is_some() && args.only.iter().any(|group| group != "zones") {
-        bail!("--docs requires a complete run, or --only zones");
+    if let Some(root) = &args.docs {
+        if args.only.iter().any(|group| !APART.contains(&&**group)) {
+            bail!("--docs requires a complete run, or --only tail or zones");
+        }
+        if args.wants("tail") && args.valkey.is_none() {
+            bail!("--docs requires Valkey, which is not installed; see --help");
+        }
+        published::check_blocks(root)?;
     }
     let usual = match (args.quick, &args.docs) {
         (true, _) => QUICK,
@@ -220,11 +235,12 @@ async fn compare(args: &Args) -> Result<()> {
     };
     let programs = Programs {
         larder: args.larder.clone(),
+        larder_flags: Vec::new(),
         before: args.before.clone(),
         etcd: args.etcd.clone(),
         valkey: args.valkey.clone(),
     };
-    if GROUPS.iter().any(|&group| group != "zones" && args.wants(group)) {
+    if GROUPS.iter().any(|group| !APART.contains(group) && args.wants(group)) {
         compare_rows(args, &programs, pace).await?;
     }
     if args.wants("zones") {
@@ -232,10 +248,14 @@ async fn compare(args: &Args) -> Result<()> {
         let report = zones::measure(&programs, &args.state, round_trip, pace).await?;
         report.write(&args.out, args.docs.as_deref())?;
     }
+    if args.wants("tail") {
+        let docs = args.docs.as_deref();
+        tail::measure(&programs, &args.state, args.cache_mib, &args.out, docs).await?;
+    }
     Ok(())
 }
 
-/// Measures and reports all groups but `zones`.
+/// Measures and reports all groups but those in [`APART`].
 async fn compare_rows(args: &Args, programs: &Programs, pace: Pace) -> Result<()> {
     let seconds = pace.slice.as_secs_f64();
     let (in_zones, rows): (Vec<_>, Vec<_>) = args.rows().into_iter().partition(Row::is_in_zones);
@@ -249,7 +269,8 @@ async fn compare_rows(args: &Args, programs: &Programs, pace: Pace) -> Result<()
     for running in &systems.running {
         releases.push(running.release().await?);
     }
-    let mut measured = measure_rows(&systems, &rows, pace).await?;
+    let per_turn = if args.docs.is_some() { ROUNDS_PER_TURN } else { pace.rounds };
+    let mut measured = measure_rows(&systems, &rows, pace, per_turn).await?;
     let mut alone = Alone::default();
     let resources = if args.wants("resources") {
         let loaded = (pace.slice + pace.lead_in) * (pace.rounds * rows.len()) as u32;
@@ -261,9 +282,9 @@ async fn compare_rows(args: &Args, programs: &Programs, pace: Pace) -> Result<()
     if !in_zones.is_empty() {
         let delay = Some(ZONE_ROUND_TRIP);
         let systems = Systems::start(&wanted(&in_zones), programs, &args.state, delay).await?;
-        measured.extend(measure_rows(&systems, &in_zones, pace).await?);
+        measured.extend(measure_rows(&systems, &in_zones, pace, per_turn).await?);
     }
-    let text = conditions(pace, usize::from(args.clients_per_connection));
+    let text = conditions(pace, usize::from(args.clients_per_connection), args.docs.is_some());
     let mut facts = machine::describe(&args.state);
     let guided = if args.plain { "without" } else { "with" };
     facts.push(("Larder's build", format!("optimized, {guided} PGO")));
@@ -272,14 +293,27 @@ async fn compare_rows(args: &Args, programs: &Programs, pace: Pace) -> Result<()
     Outcome { conditions, rows: measured, alone, resources }.report(&args.out, args.docs.as_deref())
 }
 
-/// Preloads the keys, and measures one row after the other.
-async fn measure_rows(systems: &Systems, rows: &[Row], pace: Pace) -> Result<Vec<Measured>> {
-    measure::load(systems).await?;
-    let mut measured = Vec::with_capacity(rows.len());
-    for row in rows {
-        let (name, clients, rounds) = (&row.name, row.clients, pace.rounds);
-        eprintln!("{name}, clients: {clients}, slices of {:?}: {rounds} each", pace.slice);
-        measured.push(measure(systems, row, pace).await?);
+/// Measures `per_turn` rounds of one row after the other, until each has all its rounds.
+async fn measure_rows(
+    systems: &Systems,
+    rows: &[Row],
+    pace: Pace,
+    per_turn: usize,
+) -> Result<Vec<Measured>> {
+    let mut measured: Vec<Measured> = Vec::with_capacity(rows.len());
+    for first in (0..pace.rounds).step_by(per_turn) {
+        // This also removes the TTLs that the sessions of the last turn have set.
+        measure::load(systems).await?;
+        let last = pace.rounds.min(first + per_turn);
+        for (index, row) in rows.iter().enumerate() {
+            let (name, clients, rounds) = (&row.name, row.clients, pace.rounds);
+            eprintln!("{name}, clients: {clients}, rounds {} to {last} of {rounds}", first + 1);
+            let turn = measure(systems, row, pace, first..last).await?;
+            match measured.get_mut(index) {
+                Some(earlier) => earlier.slices.extend(turn.slices),
+                None => measured.push(turn),
+            }
+        }
     }
     Ok(measured)
 }
@@ -295,7 +329,8 @@ fn wanted(rows: &[Row]) -> Vec<System> {
     wanted
 }
 
-fn conditions(pace: Pace, per_connection: usize) -> String {
+fn conditions(pace: Pace, per_connection: usize, at_all_nodes: bool) -> String {
+    let nodes = if at_all_nodes { "all nodes" } else { "the leader" };
     let (rounds, slice, lead_in) =
         (pace.rounds, pace.slice.as_secs_f64(), pace.lead_in.as_millis());
     format!(
@@ -309,11 +344,12 @@ client sends `WAIT 3 1` every {PERIOD_MS} ms, which makes Valkey's replicas repo
 Redis has no majority. The heartbeat is 100 ms, the election timeout 1 to 2 s.
 
 The load is a closed loop on {KEYS} keys of 16 bytes, chosen uniformly, with values of
-{VALUE_BYTES} bytes. It goes to the leader, with {per_connection} clients on each connection.
+{VALUE_BYTES} bytes. It goes to {nodes}, with {per_connection} clients on each connection.
 Batches and pipelines have 64 operations; etcd gets them as one transaction, and Redis pipelined.
 In the rows that begin with \"redis\", Larder gets the protocol of Redis, with a connection for each
 client. In those that end with 32, each client sends 32 commands at once.
 
+- mixed, redis-mixed: 90 % reads
 - redis-set-direct, redis-get-direct: clients that connect to the leader, as those of Redis Cluster
   do, beside others that connect to all nodes in turn
 - redis-get-read-leases: lease reads by clients that connect to all nodes in turn, with

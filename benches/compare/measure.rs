@@ -1,7 +1,7 @@
 //! Measures one row of the report. One system at a time is loaded for a slice of about a second,
 //! while the others idle. Connections stay open between slices.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use hdrhistogram::Histogram;
@@ -71,7 +71,7 @@ pub(crate) struct Measured {
     pub(crate) clients: usize,
     pub(crate) peers: Vec<System>,
     pub(crate) slices: Vec<Slice>,
-    /// Commands per sync of the leader's log, in the slices of `larder`.
+    /// Commands per sync of the leader's log, in the slices of `larder` in the row's first turn.
     pub(crate) commands_per_sync: Option<f64>,
 }
 
@@ -85,6 +85,18 @@ impl Measured {
         let mut values: Vec<_> = self.of(system).map(figure).collect();
         values.sort_by(f64::total_cmp);
         ratio::median(&values).unwrap_or(f64::NAN)
+    }
+
+    /// By what share a system's throughput differs between the first and the second half of the
+    /// run. `None` with a single slice.
+    pub(crate) fn drift(&self, system: System) -> Option<f64> {
+        let mut rates: Vec<_> = self.of(system).map(|slice| slice.ops_per_s).collect();
+        let middle = rates.len() / 2;
+        let [first, second] = <[_; 2]>::from(rates.split_at_mut(middle)).map(|half| {
+            half.sort_by(f64::total_cmp);
+            ratio::median(half)
+        });
+        Some(first?.max(second?) / first?.min(second?) - 1.0)
     }
 
     /// The latencies of all of a system's slices in microseconds.
@@ -104,16 +116,16 @@ pub(crate) enum Connections {
 }
 
 impl Connections {
+    /// Opens a connection for each element of `nodes`.
     pub(crate) async fn open(
         running: &Running,
-        node: usize,
-        count: usize,
+        nodes: &[usize],
         protocol: Protocol,
     ) -> Result<Self> {
         if running.speaks_redis(protocol) {
-            return Self::open_redis(running, node, count, protocol).await;
+            return Self::open_redis(running, nodes, protocol).await;
         }
-        let address = running.client(node);
+        let (addresses, count) = (nodes.iter().map(|node| running.client(*node)), nodes.len());
         let consistency = match protocol {
             Protocol::Grpc(consistency) => consistency,
             Protocol::Redis | Protocol::Commands(_) | Protocol::Use(_) => {
@@ -123,17 +135,17 @@ impl Connections {
         Ok(match running.system {
             System::Etcd => {
                 let mut targets = Vec::with_capacity(count);
-                for _ in 0..count {
+                for address in addresses {
                     targets.push(etcd::connect(&address, TIMEOUT).await?);
                 }
                 Self::Etcd(targets)
             }
             _ => {
                 let options = LarderOptions {
-                    endpoints: vec![address],
+                    endpoints: addresses.collect(),
                     keyspace: String::new(),
                     connections: count,
-                    // To this node. Each slice first checks whether it leads.
+                    // To these nodes. Each slice first checks which one leads.
                     spread: true,
                     consistency,
                     timeout: TIMEOUT,
@@ -144,19 +156,8 @@ impl Connections {
         })
     }
 
-    async fn open_redis(
-        running: &Running,
-        node: usize,
-        count: usize,
-        protocol: Protocol,
-    ) -> Result<Self> {
-        let addresses = (1..=count).map(|number| match running.system {
-            // The first one is a follower.
-            System::Spread | System::ReadLeases => {
-                running.redis((node + number) % running.nodes.len())
-            }
-            _ => running.redis(node),
-        });
+    async fn open_redis(running: &Running, nodes: &[usize], protocol: Protocol) -> Result<Self> {
+        let (addresses, count) = (nodes.iter().map(|node| running.redis(*node)), nodes.len());
         let waits = running.system == System::Valkey;
         let command = match protocol {
             Protocol::Use(usage) => {
@@ -205,7 +206,7 @@ pub(crate) async fn load(systems: &Systems) -> Result<()> {
         let leader = running.leader().await?;
         let protocol = Protocol::Grpc(ReadConsistency::Linearizable);
         let _prompter = Prompter::start(running).await?;
-        match Connections::open(running, leader, 1, protocol).await? {
+        match Connections::open(running, &[leader], protocol).await? {
             Connections::Larder(_) if running.system == System::Echo => {}
             Connections::Larder(targets) => bench::load(&targets, &workload).await?,
             Connections::Etcd(targets) => bench::load(&targets, &workload).await?,
@@ -234,13 +235,22 @@ impl<'a> Lane<'a> {
         } else {
             row.clients.div_ceil(row.clients_per_connection)
         };
-        let connections = Connections::open(running, leader, count, row.protocol).await?;
+        // If the clients are spread, the first one is at a follower.
+        let step = usize::from(row.spreads(running.system));
+        let nodes: Vec<_> =
+            (1..=count).map(|number| (leader + step * number) % running.nodes.len()).collect();
+        let connections = Connections::open(running, &nodes, row.protocol).await?;
         Ok(Self { running, leader, connections, length })
     }
 }
 
-/// Measures all slices of a row.
-pub(crate) async fn measure(systems: &Systems, row: &Row, pace: Pace) -> Result<Measured> {
+/// Measures some rounds of a row.
+pub(crate) async fn measure(
+    systems: &Systems,
+    row: &Row,
+    pace: Pace,
+    rounds: Range<usize>,
+) -> Result<Measured> {
     let mut lanes = Vec::new();
     for system in row.order(0) {
         // Redis may be missing.
@@ -254,7 +264,7 @@ pub(crate) async fn measure(systems: &Systems, row: &Row, pace: Pace) -> Result<
     let leader = larder.leader().await?;
     let metrics_before = larder.metrics(leader).await?;
     let mut slices = Vec::new();
-    for round in 0..pace.rounds {
+    for round in rounds {
         for system in row.order(round) {
             let Some(lane) = lanes.iter_mut().find(|lane| lane.running.system == system) else {
                 continue;

@@ -55,7 +55,7 @@ impl Outcome {
         write(&out.join("bars.json"), &(serde_json::to_string_pretty(&bars)? + "\n"))?;
         write(&out.join("report.json"), &(serde_json::to_string_pretty(&entries)? + "\n"))?;
         write(&out.join("report.md"), &text)?;
-        write(&out.join("report.svg"), &ratio::chart(&entries))?;
+        write(&out.join("report.svg"), &ratio::chart(&entries, CLIENTS_NOTE))?;
         eprintln!("written: {}", out.join("report.json").display());
         if let Some(root) = docs {
             publish(self, &entries, root)?;
@@ -181,6 +181,9 @@ impl Outcome {
         table
     }
 }
+
+/// The first line below the title of the chart.
+const CLIENTS_NOTE: &str = "report.md says where the clients connect.";
 
 /// What the ratios mean.
 const RATIOS: &str = "\

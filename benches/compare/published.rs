@@ -7,7 +7,7 @@ use anyhow::Result;
 use larder::table::{Style, Table};
 
 use super::{
-    files::{insert, write},
+    files::{around, insert, write},
     measure::Measured,
     outcome::Outcome,
     ratio::{self, Entry, IN_ZONES},
@@ -19,16 +19,29 @@ use super::{
 const USE: &str = "use-";
 
 /// What the README's chart shows below the uses: rows, and the systems that they compare with.
-const CHARTED: [(&str, &[System]); 5] = [
+const CHARTED: [(&str, &[System]); 7] = [
+    ("redis-mixed", &[System::Valkey, System::Memory]),
     ("redis-set", &[System::Valkey, System::Memory]),
     ("redis-get", &[System::Valkey, System::Memory]),
     ("redis-eval-32", &[System::Valkey]),
+    ("mixed", &[System::Etcd]),
     ("set", &[System::Etcd]),
     ("get", &[System::Etcd]),
 ];
 
 /// The clients of every row in that chart.
 const CHARTED_CLIENTS: usize = 64;
+
+/// The first line below that chart's title.
+const CLIENTS_NOTE: &str = "Clients connect to all nodes of Larder and etcd, as through a Service, and to Valkey's primary.";
+
+/// Fails if a document below `root` lacks a generated block, so that no run is lost at its end.
+pub(crate) fn check_blocks(root: &Path) -> Result<()> {
+    for name in ["conditions", "uses", "uses in zones", "commands", "tail", "zones"] {
+        around(&root.join("docs/benchmarks.md"), name)?;
+    }
+    around(&root.join("README.md"), "summary").map(drop)
+}
 
 /// Rewrites the generated blocks and the chart below `root`.
 pub(crate) fn publish(outcome: &Outcome, entries: &[Entry], root: &Path) -> Result<()> {
@@ -41,7 +54,7 @@ pub(crate) fn publish(outcome: &Outcome, entries: &[Entry], root: &Path) -> Resu
     insert(&page, "uses", &table_of(|name| name.starts_with(USE) && !name.ends_with(IN_ZONES)))?;
     insert(&page, "uses in zones", &table_of(|name| name.ends_with(IN_ZONES)))?;
     insert(&page, "commands", &table_of(|name| !name.starts_with(USE)))?;
-    write(&root.join("docs/compare.svg"), &ratio::chart(&charted(&rates)))?;
+    write(&root.join("docs/compare.svg"), &ratio::chart(&charted(&rates), CLIENTS_NOTE))?;
     insert(&root.join("README.md"), "summary", &summary(&rates))
 }
 
@@ -56,6 +69,15 @@ fn conditions(outcome: &Outcome) -> Result<String> {
     writeln!(text, "- releases: {}", releases.join(", "))?;
     let slices = outcome.rows.iter().flat_map(|row| &row.slices);
     writeln!(text, "- failed operations: {}", slices.map(|slice| slice.errors).sum::<u64>())?;
+    let lines = |row: &Measured| {
+        [row.larder].iter().chain(&row.peers).filter_map(|it| row.drift(*it)).collect::<Vec<_>>()
+    };
+    let mut drifts: Vec<_> = outcome.rows.iter().flat_map(lines).map(|it| 100.0 * it).collect();
+    drifts.sort_by(f64::total_cmp);
+    if let Some((median, most)) = ratio::median(&drifts).zip(drifts.last()) {
+        let about = "a line's ops/s in the two halves of the run differ by";
+        writeln!(text, "- {about} {median:.0} % (median), and at most by {most:.0} %")?;
+    }
     Ok(text)
 }
 
@@ -121,11 +143,18 @@ fn summary(rates: &[&Entry]) -> String {
         });
         format!("{low:.2} to {high:.2}")
     };
+    let mixed = |peer: System| {
+        let found = rates.iter().find(|it| it.name == "redis-mixed" && it.peer_name == peer.name());
+        found.map_or(f64::NAN, |entry| entry.ratio)
+    };
     format!(
         "\
-For sessions, rate limits, locks and job queues, Larder has {} times the throughput of
-three Valkeys that wait for a quorum's disks, and {} times with {} ms between the nodes. It
-has {} times the throughput of one Redis without persistence.",
+With clients at all nodes, as behind the chart's Service, a cache with 90 % reads has {:.2} times the
+throughput of three Valkeys that wait for a quorum's disks, and {:.2} times that of one Redis without
+persistence. Sessions, rate limits, locks and job queues have {} times the throughput of
+the Valkeys, or {} times with {} ms between the nodes, and {} times that of Redis.",
+        mixed(System::Valkey),
+        mixed(System::Memory),
         range(System::Valkey, false),
         range(System::Valkey, true),
         ZONE_ROUND_TRIP.as_millis(),

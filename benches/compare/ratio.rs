@@ -178,6 +178,7 @@ pub(crate) fn table(entries: &[Entry]) -> Table {
 pub(crate) fn workload_label(name: &str) -> &str {
     match name.trim_end_matches(IN_ZONES) {
         "use-session" => "Session",
+        "use-session-getex" => "Session, GETEX",
         "use-limit" => "Rate limit",
         "use-limit-hot" => "Rate limit, one hot key",
         "use-lock" => "Lock",
@@ -185,6 +186,8 @@ pub(crate) fn workload_label(name: &str) -> &str {
         "use-stream" => "Job queue, stream",
         "set" | "set-tls" => "gRPC Set",
         "get" | "get-tls" => "gRPC Get",
+        "mixed" => "gRPC, 90 % reads",
+        "redis-mixed" => "90 % GET, 10 % SET",
         "set-batch-64" => "gRPC Set, batch of 64",
         "redis-set" => "SET",
         "redis-set-32" => "SET, pipeline of 32",
@@ -204,6 +207,8 @@ pub(crate) fn system_label(name: &str) -> &str {
         "redis" => "Redis, fsync always",
         "redis-memory" => "Redis, no persistence",
         "echo" => "gRPC echo server",
+        "larder" => "Larder, leader only",
+        "larder-read-leases" => "Larder, read leases",
         "larder-tls" => "Larder, TLS",
         "larder-any-node" => "Larder, all nodes",
         other => other,
@@ -235,11 +240,13 @@ fn colour(system: &str) -> &'static str {
 
 /// Draws the throughput ratios with their intervals as an SVG bar chart. The bars start at 1 on a
 /// logarithmic axis, so that a gain and a loss by the same factor have the same length.
-pub(crate) fn chart(entries: &[Entry]) -> String {
+///
+/// `clients_note` says where the clients connect.
+pub(crate) fn chart(entries: &[Entry], clients_note: &str) -> String {
     const ROW: f64 = 19.0;
     /// The space between two workloads.
     const GAP: f64 = 12.0;
-    const TOP: f64 = 146.0;
+    const TOP: f64 = 164.0;
     const LEFT: f64 = 400.0;
     const RIGHT: f64 = 770.0;
     let bars: Vec<_> = entries.iter().filter(|entry| entry.unit == "ops/s").collect();
@@ -259,7 +266,7 @@ pub(crate) fn chart(entries: &[Entry]) -> String {
     }
     let mut chart = Chart::new(850, bottom as u32 + 34, &title);
     chart.add(CHART_STYLE);
-    for (line, note) in CHART_NOTES.into_iter().enumerate() {
+    for (line, note) in [clients_note].into_iter().chain(CHART_NOTES).enumerate() {
         chart.text(20.0, 52.0 + 18.0 * line as f64, "start", "soft", note);
     }
     chart.text(x(1.0) - 8.0, TOP - 8.0, "end", "", "← Larder is slower");

@@ -159,8 +159,9 @@ async fn load(
         mode: Mode::Batch { operations: TOGETHER },
         protocol: Protocol::Grpc(ReadConsistency::Linearizable),
         peers: Vec::new(),
+        at_all_nodes: false,
     };
-    let connections = Connections::open(larder, larder.leader().await?, 1, row.protocol).await?;
+    let connections = Connections::open(larder, &[larder.leader().await?], row.protocol).await?;
     let pace = Pace { rounds: 1, slice: PART, lead_in: Duration::ZERO };
     let begin = Instant::now();
     let left = || (LOADED / part).saturating_sub(loaded + begin.elapsed());

@@ -24,6 +24,9 @@ const LEASE_CLIENTS: usize = 64;
 /// Clients that compare Larder with and without TLS.
 const TLS_CLIENTS: usize = 64;
 
+/// The share of reads in the mixed rows: a plain cache.
+const READ_SHARE: f64 = 0.9;
+
 /// Redis clients.
 const REDIS_CLIENTS: usize = 64;
 
@@ -49,8 +52,9 @@ const COMMANDS: [(&str, Command); 11] = [
 ];
 
 /// The rows of the groups `uses` and `uses-zones`.
-const USES: [(&str, Use); 6] = [
+const USES: [(&str, Use); 7] = [
     ("use-session", Use::Session),
+    ("use-session-getex", Use::GetexSession),
     ("use-limit", Use::RateLimit),
     ("use-limit-hot", Use::HotRateLimit),
     ("use-lock", Use::Lock),
@@ -58,26 +62,12 @@ const USES: [(&str, Use); 6] = [
     ("use-stream", Use::StreamQueue),
 ];
 
-/// The rows that `--docs` measures beside the uses. With all rows, a run takes an hour.
-const PUBLISHED: [&str; 11] = [
+/// The groups for `--only`. `resources` (disk and memory), `tail` and `zones` have no rows: see the
+/// modules of these names.
+pub(crate) const GROUPS: [&str; 16] = [
     "set",
     "get",
-    "set-tls",
-    "set-batch-64",
-    "redis-set",
-    "redis-set-32",
-    "redis-get",
-    "redis-get-lease",
-    "redis-multi",
-    "redis-fcall",
-    "redis-eval-32",
-];
-
-/// The groups for `--only`. `resources` (disk and memory) and `zones` have no rows: see the modules
-/// of these names.
-pub(crate) const GROUPS: [&str; 14] = [
-    "set",
-    "get",
+    "mixed",
     "lease",
     "batch",
     "pipeline",
@@ -89,11 +79,12 @@ pub(crate) const GROUPS: [&str; 14] = [
     "uses-zones",
     "tls",
     "resources",
+    "tail",
     "zones",
 ];
 
-/// The groups that need a flag which earlier releases lack. `--before` leaves them out.
-pub(crate) const NEW_GROUPS: [&str; 2] = ["read-leases", "zones"];
+/// The groups that cannot compare two binaries of Larder. `--before` leaves them out.
+pub(crate) const NOT_WITH_BEFORE: [&str; 3] = ["read-leases", "tail", "zones"];
 
 /// The protocol between Larder and its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,6 +112,8 @@ pub(crate) struct Row {
     pub(crate) mode: Mode,
     pub(crate) protocol: Protocol,
     pub(crate) peers: Vec<System>,
+    /// Whether the clients of etcd and of Larder with TLS connect to all nodes in turn.
+    pub(crate) at_all_nodes: bool,
 }
 
 /// The rows of the chosen groups. `clients` applies to Set and Get. With `before`, that system is
@@ -140,6 +133,7 @@ pub(crate) fn rows(
         mode: Mode::Unary,
         protocol: Protocol::Grpc(ReadConsistency::Linearizable),
         peers: if before { vec![System::Before] } else { peers.to_vec() },
+        at_all_nodes: false,
     };
     let mut rows = Vec::new();
     if chosen("set") {
@@ -147,6 +141,12 @@ pub(crate) fn rows(
     }
     if chosen("get") {
         rows.extend(clients.iter().map(|&n| row("get", WorkloadKind::Get, n, &[System::Etcd])));
+    }
+    if chosen("mixed") {
+        let row = |name, peers| row(name, WorkloadKind::Mixed, REDIS_CLIENTS, peers);
+        rows.push(row("mixed", &[System::Spread, System::Etcd]));
+        let peers = [System::Spread, System::Valkey, System::Memory];
+        rows.push(Row { protocol: Protocol::Redis, ..row("redis-mixed", &peers) });
     }
     if chosen("lease") {
         let lease = row("get-lease", WorkloadKind::Get, LEASE_CLIENTS, &[System::Echo]);
@@ -234,15 +234,68 @@ pub(crate) fn rows(
     rows
 }
 
+/// The rows of docs/benchmarks.md. Clients connect to all nodes, as through the chart's Service.
+///
+/// A variant of Larder is one more system of its row, so that no load runs twice on one system.
+pub(crate) fn published(clients_per_connection: usize) -> Vec<Row> {
+    use System::{Etcd, Larder, Memory, ReadLeases, Redis, Secured, Valkey};
+    use WorkloadKind::{Get, Mixed, Set};
+    let row = |name: &str, kind, protocol, peers: &[System]| Row {
+        name: name.to_owned(),
+        larder: System::Spread,
+        clients: REDIS_CLIENTS,
+        clients_per_connection,
+        kind,
+        mode: Mode::Unary,
+        protocol,
+        peers: peers.to_vec(),
+        at_all_nodes: true,
+    };
+    let (grpc, redis) = (Protocol::Grpc(ReadConsistency::Linearizable), Protocol::Redis);
+    let command = |name, command| row(name, Set, Protocol::Commands(command), &[Valkey, Redis]);
+    let pipelined = |row| Row { mode: Mode::Batch { operations: REDIS_TOGETHER }, ..row };
+    let mut rows = vec![
+        row("redis-mixed", Mixed, redis, &[Larder, Valkey, Memory]),
+        row("redis-get", Get, redis, &[Larder, ReadLeases, Valkey, Memory]),
+        row("redis-set", Set, redis, &[Larder, Valkey, Redis, Memory]),
+        pipelined(row("redis-set-32", Set, redis, &[Valkey, Redis, Memory])),
+        pipelined(command("redis-eval-32", Command::Eval)),
+        command("redis-multi", Command::Multi),
+        command("redis-fcall", Command::Fcall),
+        row("mixed", Mixed, grpc, &[Etcd]),
+        Row { clients: 1, ..row("get", Get, grpc, &[Etcd]) },
+        row("get", Get, grpc, &[Etcd]),
+        Row { clients: 1, ..row("set", Set, grpc, &[Etcd]) },
+        row("set", Set, grpc, &[Secured, Etcd]),
+        Row {
+            clients: BATCHING_CLIENTS,
+            // One connection would reach only one node.
+            clients_per_connection: 1,
+            mode: Mode::Batch { operations: TOGETHER },
+            ..row("set-batch-64", Set, grpc, &[Etcd, Redis])
+        },
+    ];
+    // The uses come last, because sessions give the preloaded keys a TTL.
+    for (end, peers) in [("", &[Valkey, Memory][..]), (IN_ZONES, &[Valkey])] {
+        let row = |(name, usage)| row(&format!("{name}{end}"), Set, Protocol::Use(usage), peers);
+        rows.extend(USES.map(row));
+    }
+    rows
+}
+
 /// How Redis clients send their commands, and how the names of these rows end.
 fn redis_modes() -> [(Mode, &'static str); 2] {
     [(Mode::Unary, ""), (Mode::Batch { operations: REDIS_TOGETHER }, "-32")]
 }
 
 impl Row {
-    /// Whether docs/benchmarks.md has this row.
-    pub(crate) fn is_published(&self) -> bool {
-        matches!(self.protocol, Protocol::Use(_)) || PUBLISHED.contains(&self.name.as_str())
+    /// Whether the clients of a system connect to all nodes in turn, and not to the leader.
+    pub(crate) fn spreads(&self, system: System) -> bool {
+        match system {
+            System::Spread | System::ReadLeases => true,
+            System::Etcd | System::Secured => self.at_all_nodes,
+            _ => false,
+        }
     }
 
     /// Whether the row needs clusters with [`ZONE_ROUND_TRIP`] between their nodes.
@@ -292,12 +345,13 @@ impl Row {
 pub(crate) fn workload(kind: WorkloadKind) -> Workload {
     Workload {
         kind,
-        get_ratio: 0.0,
+        get_ratio: READ_SHARE,
         keys: KEYS,
         prefix: "key-".into(),
         distribution: Distribution::Uniform,
         value_bytes: VALUE_BYTES,
         mode: Mode::Unary,
+        exactly_once: false,
         seed: 1,
     }
 }

@@ -52,7 +52,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 pub(crate) enum System {
     /// Three nodes of this release.
     Larder,
-    /// The same, whose Redis clients connect to all nodes in turn, and not to the leader.
+    /// The same, whose clients connect to all nodes in turn, and not to the leader.
     Spread,
     /// The same, whose Redis clients read by lease.
     Leased,
@@ -113,9 +113,11 @@ impl Serialize for System {
 }
 
 /// The paths of the programs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Programs {
     pub(crate) larder: PathBuf,
+    /// More flags for the nodes of [`System::Larder`] and [`System::Spread`].
+    pub(crate) larder_flags: Vec<&'static str>,
     pub(crate) before: Option<PathBuf>,
     pub(crate) etcd: PathBuf,
     pub(crate) valkey: Option<PathBuf>,
@@ -196,7 +198,9 @@ impl Systems {
             let log = self.state.join(format!("{system}-{number}.log"));
             let mut command = match system {
                 System::Larder | System::Spread => {
-                    larder_command(&programs.larder, number, ports, &data)
+                    let mut command = larder_command(&programs.larder, number, ports, &data);
+                    command.args(&programs.larder_flags);
+                    command
                 }
                 System::Leased => {
                     let mut command = larder_command(&programs.larder, number, ports, &data);

@@ -64,6 +64,8 @@ const SESSION_CHANGES_EVERY: u64 = 10;
 pub(crate) enum Use {
     /// Loads a session, then saves or renews it.
     Session,
+    /// Loads and renews a session by one `GETEX`, then sometimes saves it.
+    GetexSession,
     /// Counts a request of one of many users.
     RateLimit,
     /// Counts a request in one key for all clients.
@@ -79,7 +81,7 @@ pub(crate) enum Use {
 impl Use {
     fn scripts(self) -> &'static [&'static str] {
         match self {
-            Self::Session | Self::StreamQueue => &[],
+            Self::Session | Self::GetexSession | Self::StreamQueue => &[],
             Self::RateLimit | Self::HotRateLimit => &[COUNT_REQUEST],
             Self::Lock => &[RELEASE_LOCK],
             Self::ScriptQueue => &[ADD_JOB, TAKE_JOB, FINISH_JOB],
@@ -133,6 +135,12 @@ impl UseClient {
                     self.write(&[b"SET", key, value, b"EX", SESSION_TTL]).await?;
                 } else {
                     self.write(&[b"EXPIRE", key, SESSION_TTL]).await?;
+                }
+            }
+            Use::GetexSession => {
+                self.write(&[b"GETEX", key, b"EX", SESSION_TTL]).await?;
+                if new_number().is_multiple_of(SESSION_CHANGES_EVERY) {
+                    self.write(&[b"SET", key, value, b"EX", SESSION_TTL]).await?;
                 }
             }
             Use::RateLimit => {

@@ -121,7 +121,8 @@ impl<'a> Lane<'a> {
     async fn open(running: &'a Running, request: Request) -> Result<Self> {
         let mut connections = Vec::new();
         for node in 0..running.nodes.len() {
-            let open = || Connections::open(running, node, 1, Protocol::Grpc(request.consistency));
+            let nodes = [node];
+            let open = || Connections::open(running, &nodes, Protocol::Grpc(request.consistency));
             connections.push([open().await?, open().await?]);
         }
         let (leader, follower, round_trips) = Default::default();

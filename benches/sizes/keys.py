@@ -2,7 +2,8 @@
 """Counts the keys that one node holds beside Valkey, for each kind of value.
 
 redis-benchmark fills each server with random keys of 16 bytes until the server evicts. The node has
-a memory limit of 1 GiB, and Valkey 768 MiB of maxmemory. The rows are those of docs/sizing.md.
+a memory limit of 1 GiB, and Valkey 3/4 of that as maxmemory. The rows are those of docs/sizing.md.
+They do not depend on the speed of the host.
 
 The binary is $LARDER_BIN, or else that of `cargo build --release`. A run needs valkey-server,
 redis-benchmark and redis-cli in $PATH, 1 GiB of memory, and 4 GiB on the disk of $TMPDIR.
@@ -19,9 +20,14 @@ KEY = "key:__rand_int__"
 ELEMENTS = [f"element:{number:02}" for number in range(10)]
 FIELDS = [word for name in ELEMENTS for word in (name, "v" * 10)]
 SCORES = [word for score, name in enumerate(ELEMENTS) for word in (str(score), name)]
+#: Longer than any run.
+TTL = ["ex", "86400"]
 #: The command that writes one key.
 WRITES = {
+    "strings of 10 bytes": ["set", KEY, "v" * 10],
+    "strings of 10 bytes, with a TTL": ["set", KEY, "v" * 10, *TTL],
     "strings of 100 bytes": ["set", KEY, "v" * 100],
+    "strings of 100 bytes, with a TTL": ["set", KEY, "v" * 100, *TTL],
     "strings of 2,000 bytes": ["set", KEY, "v" * 2000],
     "hashes of 10 fields": ["hset", KEY, *FIELDS],
     "sets of 5 members": ["sadd", KEY, *ELEMENTS[:5]],
@@ -31,15 +37,15 @@ WRITES = {
 NODE = [
     *(LARDER, "serve", "--name=0", f"--peers=0={address(0, 1)}", "--data-dir=data"),
     *(f"--client-addr={address(0)}", f"--peer-addr={address(0, 1)}"),
-    *(f"--http-addr={address(0, 2)}", f"--redis-addr={HOST}:{REDIS_PORT}", "--memory-limit=1Gi"),
+    *(f"--http-addr={address(0, 2)}", f"--redis-addr={HOST}:{REDIS_PORT}"),
 ]
 VALKEY = [
     *("valkey-server", "--bind", HOST, "--port", REDIS_PORT, "--save", ""),
-    *("--protected-mode", "no", "--maxmemory", "768mb", "--maxmemory-policy", "allkeys-lru"),
+    *("--protected-mode", "no", "--maxmemory-policy", "allkeys-lru"),
 ]
 LOAD = ["-c", "4", "-P", "200", "-r", "1000000000", "-n", "200000"]
 #: No server holds the keys of this many runs of LOAD.
-MAX_ROUNDS = 100
+MAX_ROUNDS = 200
 
 
 def call(tool: str, *words: str) -> str:
@@ -69,11 +75,21 @@ def keys_when_full(command: list[str], write: list[str]) -> int:
 
 
 def main() -> None:
-    argparse.ArgumentParser(
+    parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    ).parse_args()
-    for values, write in WRITES.items():
-        larder, valkey = keys_when_full(NODE, write), keys_when_full(VALKEY, write)
+    )
+    parser.add_argument("--only", default="", metavar="TEXT", help="the rows with this text")
+    parser.add_argument(
+        "--memory-mib", type=int, default=1024, metavar="N", help="the memory limit (1024)"
+    )
+    options = parser.parse_args()
+    rows = {values: write for values, write in WRITES.items() if options.only in values}
+    if not rows:
+        parser.error(f"no row has {options.only!r}; the rows are: {'; '.join(WRITES)}")
+    memory = options.memory_mib << 20
+    servers = [*NODE, f"--memory-limit={memory}"], [*VALKEY, "--maxmemory", str(memory * 3 // 4)]
+    for values, write in rows.items():
+        larder, valkey = (keys_when_full(server, write) for server in servers)
         print(f"| {values} | {larder:,} | {valkey:,} | {larder / valkey:.2f} |", flush=True)
 
 
