@@ -44,6 +44,7 @@ use super::{
             grantor::Grantor,
             holder::{self, OwnLease},
         },
+        overdue::Overdue,
         reader::LeaderReads,
     },
     replication::{
@@ -190,6 +191,7 @@ impl Node {
             state: shared.clone(),
             peers: peers.clone(),
             probes: Arc::default(),
+            overdue: Overdue::new(peers.clone(), shared.clone()),
         };
         let (leader_view, streams_ended) =
             LeaderView::new(reads, peers.clone(), options.election_timeout_max_ms);

@@ -45,7 +45,6 @@ use crate::{
                 rules::{Leading, Lease, Sequence},
             },
             local_clock::LocalClock,
-            overdue::Overdue,
             reader::{LEASE_PERCENT, LeaderReads, ReadIndex},
         },
         types::{PeerNode, TypeConfig, leader_in},
@@ -53,8 +52,6 @@ use crate::{
     time::UnixMillis,
 };
 
-/// How often a read checks whether the new leader's first timestamp is applied.
-const CLOCK_POLL: Duration = Duration::from_millis(5);
 /// The pause after a report without a change, so that not every entry wakes a follower's task.
 const REPORT_PAUSE: Duration = Duration::from_millis(10);
 /// A node is cut off after so many times [`LeaderView::patience`]: 4.2 s by default.
@@ -116,13 +113,12 @@ impl LeadershipChanges {
 
 /// What a node knows of the leader. See the module's head.
 pub struct LeaderView {
-    reads: LeaderReads,
+    reads: Arc<LeaderReads>,
     /// The rounds of this node alone, which other members may ask for.
     local_rounds: ReadIndex,
     peers: Arc<Peers>,
     freshness: Mutex<Freshness>,
     local_clock: Mutex<LocalClock>,
-    overdue: Overdue,
     /// See [`Self::has_caught_up`].
     caught_up: AtomicBool,
     /// When a leader last sent anything.
@@ -144,12 +140,13 @@ impl LeaderView {
         peers: Arc<Peers>,
         election_timeout_max_ms: u64,
     ) -> (Self, watch::Receiver<()>) {
+        let reads = Arc::new(reads);
         let confirming = reads.clone();
         let local_rounds = ReadIndex::start(
             peers.clone(),
             Arc::new(move |deadline| {
                 let reads = confirming.clone();
-                Box::pin(async move { reads.confirm(deadline).await })
+                Box::pin(async move { reads.read_index(deadline).await })
             }),
         );
         let (stream_ended, streams_ended) = watch::channel(());
@@ -160,7 +157,6 @@ impl LeaderView {
         };
         let view = Self {
             caught_up,
-            overdue: Overdue::new(peers.clone(), reads.state.clone()),
             reads,
             local_rounds,
             peers,
@@ -184,6 +180,11 @@ impl LeaderView {
     /// The leader that this node knows. A dead leader stays until the next one is elected.
     pub fn leader(&self) -> Option<NodeRef> {
         leader_in(&self.reads.metrics.borrow_watched())
+    }
+
+    /// Whether there is a [`Self::leader`].
+    pub fn knows_leader(&self) -> bool {
+        self.reads.metrics.borrow_watched().current_leader.is_some()
     }
 
     /// A node counts as silent after two of the longest election timeouts.
@@ -267,40 +268,10 @@ impl LeaderView {
         if planted::has(Bug::LocalRead) && self.is_leader() {
             return Ok(self.reads.state.applied().saturating_sub(1));
         }
-        loop {
-            let (leads, term) = self.leads_and_term();
-            if !(leads && self.lacks_timestamp(term)) {
-                let index = self.confirmed_index(lease, witness, deadline).await?;
-                // The index of a later term may come before its first timestamp.
-                if leads && self.leads_and_term().1 == term {
-                    self.overdue.note_quorum();
-                    if let Some(least) = self.overdue.least_index() {
-                        return Ok(index.max(least));
-                    }
-                }
-            }
-            if Instant::now() + CLOCK_POLL >= deadline {
-                let why =
-                    "the leader has not committed its first timestamp after an outage; try again";
-                return Err(Error::Unavailable(why.into()));
-            }
-            tokio::time::sleep(CLOCK_POLL).await;
-        }
-    }
-
-    async fn confirmed_index(
-        &self,
-        lease: bool,
-        witness: Option<Witness>,
-        deadline: Instant,
-    ) -> Result<u64> {
-        let LeaderReads { acks, state, .. } = &self.reads;
+        let LeaderReads { acks, state, .. } = &*self.reads;
         // The number of entries that a client may have seen by now.
         let seen = cfg!(debug_assertions).then(|| state.applied().max(acks.announced()));
-        let now = Instant::now();
-        let since = if lease { self.lease_begins(now) } else { Some(now) };
-        let index = since.and_then(|since| self.reads.index_if_leading_since(since));
-        let index = match index.or_else(|| self.reads.index_if_witnessed(&[witness?])) {
+        let index = match self.index_without_round(lease, witness) {
             Some(index) => index,
             None => self.local_rounds.index(deadline).await?,
         };
@@ -311,18 +282,16 @@ impl LeaderView {
         Ok(index)
     }
 
-    fn leads_and_term(&self) -> (bool, u64) {
-        let metrics = self.reads.metrics.borrow_watched();
-        (metrics.state == ServerState::Leader, metrics.current_term)
-    }
-
-    /// Whether reads must wait for the first timestamp of this leader's term. The replicated clock
-    /// stands still without a leader. `clock::bootstrap` proposes the timestamp if the node has no
-    /// clock yet, and else the maintenance task, because something is due.
-    fn lacks_timestamp(&self, term: u64) -> bool {
-        let (clock, state) = (self.peers.clock(), &self.reads.state);
-        let is_due = || clock.estimate().is_some_and(|now| state.read().is_due(now));
-        !clock.is_settled() || state.stamped_term() < term && is_due()
+    fn index_without_round(&self, lease: bool, witness: Option<Witness>) -> Option<u64> {
+        if !lease && witness.is_none() && !self.reads.is_only_voter() {
+            return None;
+        }
+        let term = self.reads.stamped_term()?;
+        let now = Instant::now();
+        let since = if lease { self.lease_begins(now) } else { Some(now) };
+        let index = since.and_then(|since| self.reads.index_if_leading_since(since));
+        self.reads
+            .after_overdue(term, index.or_else(|| self.reads.index_if_witnessed(&[witness?]))?)
     }
 
     /// Whether this node leads, and a quorum has answered within an election timeout. A task calls
@@ -332,7 +301,7 @@ impl LeaderView {
         let led_at = self.reads.acks.led_at(&self.reads.metrics.borrow_watched(), now);
         let has_quorum = led_at.is_some_and(|at| now.saturating_duration_since(at) <= timeout);
         if has_quorum {
-            self.overdue.note_quorum();
+            self.reads.overdue.note_quorum();
         }
         has_quorum
     }
@@ -340,7 +309,7 @@ impl LeaderView {
     /// Notes whether hung or full disks keep this leader from committing. Reads then do not wait
     /// for a tick.
     pub(crate) fn note_disks(&self, prevent_commits: bool) {
-        self.overdue.note_disks(prevent_commits);
+        self.reads.overdue.note_disks(prevent_commits);
     }
 
     /// The moment since when a leader must have led to hold its lease `now`.
@@ -354,13 +323,10 @@ impl LeaderView {
 
     /// Grants a follower a read lease, if this node could answer a LEASE read itself.
     pub(crate) fn grant_read_lease(&self, follower: u64, sequence: Sequence) -> Option<Lease> {
-        let (leads, term) = self.leads_and_term();
-        if !leads || self.lacks_timestamp(term) || !self.check_quorum() {
-            return None;
-        }
-        let LeaderReads { acks, grantor, state, metrics, .. } = &self.reads;
+        let term = self.reads.stamped_term().filter(|_| self.check_quorum())?;
+        let LeaderReads { acks, grantor, state, metrics, .. } = &*self.reads;
         let (now, applied) = (Instant::now(), state.applied());
-        self.overdue.least_index().filter(|least| *least < applied)?;
+        self.reads.overdue.least_index().filter(|least| *least < applied)?;
         let leading = {
             let metrics = metrics.borrow_watched();
             let members = &metrics.membership_config;
@@ -404,14 +370,14 @@ impl LeaderView {
 
     /// Whether this node neither uses nor grants a lease in the terms below `term` any more.
     pub(crate) fn has_ended_leases_below(&self, term: u64) -> bool {
-        let LeaderReads { acks, grantor, .. } = &self.reads;
+        let LeaderReads { acks, grantor, .. } = &*self.reads;
         term.checked_sub(1).is_none_or(|last| acks.lease_has_ended(last) && grantor.has_ended(last))
     }
 
     /// Whether this node takes a leader's frame. See `lost_quorum`.
     pub(crate) fn accepts(&self, report: &LeaderReport) -> bool {
         // A deposed leader must get the reply that tells it so.
-        self.leads_and_term().1 > report.term
+        self.reads.leads_and_term().1 > report.term
             || self.leader_quorum.lock().accepts(Instant::now(), report)
     }
 

@@ -9,7 +9,7 @@
 //!   full disks prevent commits, they continue after [`PATIENCE`].
 //!
 //! # Not here
-//! The first timestamp of a new leader (`leadership::view`).
+//! The first timestamp of a new leader (`reader`).
 
 use std::{
     sync::{

@@ -1,11 +1,13 @@
-//! Asks the voters for their terms, to confirm a read on a slow network.
+//! Asks the voters for their terms, to confirm a read.
 //!
-//! openraft sends a member one heartbeat at a time, so a read waits for the answer to the previous
-//! one first. Probes overlap. They change nothing on the voter, and so they grant no lease.
+//! A probe changes nothing on the voter, so it costs less than a heartbeat, and grants no lease.
+//! Probes also overlap, whereas openraft sends a member one heartbeat at a time.
+//!
+//! A quorum is enough. So a round first asks only the voters that confirmed the round before.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::acks::Witness;
@@ -21,7 +23,11 @@ const MAX_UNANSWERED: usize = 64;
 
 /// The probes of a leader.
 #[derive(Debug, Default)]
-pub(crate) struct Probes(Mutex<HashMap<u64, Probed>>);
+pub(crate) struct Probes {
+    probed: Mutex<HashMap<u64, Probed>>,
+    /// The voters whose answers confirmed the last round that asked all.
+    quickest: Mutex<Arc<[NodeRef]>>,
+}
 
 #[derive(Debug, Default)]
 struct Probed {
@@ -31,15 +37,27 @@ struct Probed {
 }
 
 impl Probes {
+    /// The voters to ask first. They may be no quorum any more.
+    pub(crate) fn quickest(&self) -> Arc<[NodeRef]> {
+        self.quickest.lock().clone()
+    }
+
+    /// Notes which of all `voters` were the first to confirm a round.
+    pub(crate) fn note_quickest(&self, voters: &[NodeRef], witnesses: &[Witness]) {
+        let confirmed = |voter: &&NodeRef| witnesses.iter().any(|one| one.member == voter.id);
+        *self.quickest.lock() = voters.iter().filter(confirmed).cloned().collect();
+        let mut probed = self.probed.lock();
+        probed.retain(|id, one| one.unanswered > 0 || voters.iter().any(|voter| voter.id == *id));
+    }
+
     /// Asks these voters, and returns their answers as they arrive.
     pub(crate) fn send(
         self: &Arc<Self>,
         peers: &Arc<Peers>,
-        voters: Vec<NodeRef>,
+        voters: &[NodeRef],
     ) -> mpsc::UnboundedReceiver<Witness> {
         let ((answer, answers), now) = (mpsc::unbounded_channel(), Instant::now());
-        let mut all = self.lock();
-        all.retain(|id, one| one.unanswered > 0 || voters.iter().any(|voter| voter.id == *id));
+        let mut all = self.probed.lock();
         for voter in voters {
             let probed = all.entry(voter.id).or_default();
             if probed.unanswered == MAX_UNANSWERED || probed.paused_until > Some(now) {
@@ -47,11 +65,12 @@ impl Probes {
             }
             probed.unanswered += 1;
             let (probes, peers, answer) = (self.clone(), peers.clone(), answer.clone());
+            let voter = voter.clone();
             // The call outlives the read, because HTTP/2 servers close a connection on which many
             // calls are cancelled.
             tokio::spawn(async move {
                 let witness = MemberClient::new(&peers, &voter, None).term(now + PATIENCE).await;
-                if let Some(probed) = probes.lock().get_mut(&voter.id) {
+                if let Some(probed) = probes.probed.lock().get_mut(&voter.id) {
                     probed.unanswered -= 1;
                     probed.paused_until = witness.is_err().then(|| Instant::now() + PATIENCE);
                 }
@@ -60,9 +79,5 @@ impl Probes {
             });
         }
         answers
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Probed>> {
-        self.0.lock()
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! # Purpose
 //! A linearizable read needs an index that was committed after the read began, from a node that
-//! surely led then. A round of messages to the members proves that. Reads that arrive during a
+//! surely led then. A round of `probes` to a quorum proves that. Reads that arrive during a
 //! round wait for the next one, and share it. A round that began before a read does not cover it.
 //! On a [slow network](crate::raft::RoundTrips), rounds overlap.
 //!
@@ -27,11 +27,11 @@
 //! # Not here
 //! Waiting until the index is applied, and the read itself (`service`).
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use openraft::{
-    ReadPolicy,
+    ReadPolicy, ServerState,
     async_runtime::WatchReceiver as _,
     errors::{ForwardReason, LinearizableReadError, RaftError},
 };
@@ -43,6 +43,7 @@ use tokio::{
 use super::{
     acks::{Acks, Witness},
     leases::grantor::Grantor,
+    overdue::Overdue,
     probes::Probes,
 };
 use crate::{
@@ -62,6 +63,10 @@ pub(crate) const NO_QUORUM: &str =
     "the leader has no quorum; wait until a majority of the nodes is up and connected";
 /// The most reads that wait for a round.
 const MAX_WAITING: usize = 64 * 1024;
+/// After this time without a quorum's answers, a round asks in the next way.
+const LATE: Duration = Duration::from_millis(5);
+/// How often a round checks whether the new leader's first timestamp is applied.
+const CLOCK_POLL: Duration = Duration::from_millis(5);
 /// The pause before the next try, while the leader lacks a lease or answers.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -134,9 +139,8 @@ impl ReadIndex {
 
 /// Proves that this node leads.
 ///
-/// openraft decides when to ask the members. Whether they have answered is checked here once more,
-/// because openraft may get an earlier heartbeat's reply ([`Acks`]).
-#[derive(Clone)]
+/// After a round of openraft's, the members' answers are checked here once more, because openraft
+/// may get an earlier heartbeat's reply ([`Acks`]).
 pub(crate) struct LeaderReads {
     pub(crate) raft: Raft,
     pub(crate) metrics: Metrics,
@@ -145,6 +149,7 @@ pub(crate) struct LeaderReads {
     pub(crate) state: Arc<SharedState>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) probes: Arc<Probes>,
+    pub(crate) overdue: Overdue,
 }
 
 impl LeaderReads {
@@ -160,32 +165,119 @@ impl LeaderReads {
         self.acks.witnessed_index(&self.metrics.borrow_watched(), applied, witnesses)
     }
 
-    /// Runs a round on this node, which must lead.
-    ///
-    /// A heartbeat waits for its reply for at most one heartbeat interval. On a slower
-    /// network, the lease that begins with late answers proves the same.
-    pub(crate) async fn confirm(&self, deadline: Instant) -> Result<u64> {
-        let begin = Instant::now();
-        tokio::select! {
-            index = self.lease_since(begin) => Ok(index),
-            index = self.rounds(begin, deadline) => index,
-            Some(index) = self.probe(), if self.peers.round_trips().are_slow() => Ok(index),
+    /// Whether this node needs no other to confirm a read.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        configs.iter().flatten().all(|id| *id == metrics.id)
+    }
+
+    /// Whether this node believes that it leads, and its term.
+    pub(crate) fn leads_and_term(&self) -> (bool, u64) {
+        let metrics = self.metrics.borrow_watched();
+        (metrics.state == ServerState::Leader, metrics.current_term)
+    }
+
+    /// The term in which this node leads, unless reads must wait for its first timestamp.
+    pub(crate) fn stamped_term(&self) -> Option<u64> {
+        let (leads, term) = self.leads_and_term();
+        (leads && !self.lacks_timestamp(term)).then_some(term)
+    }
+
+    /// The replicated clock stands still without a leader. `clock::bootstrap` proposes the
+    /// timestamp if the node has no clock yet, and else the maintenance task, because something is
+    /// due.
+    fn lacks_timestamp(&self, term: u64) -> bool {
+        let (clock, state) = (self.peers.clock(), &self.state);
+        let is_due = || clock.estimate().is_some_and(|now| state.read().is_due(now));
+        !clock.is_settled() || state.stamped_term() < term && is_due()
+    }
+
+    /// Raises an index that a quorum has just confirmed beyond the removal of overdue keys. `None`
+    /// while reads must wait for that, or if `term` is over: the index of a later term may come
+    /// before its first timestamp.
+    pub(crate) fn after_overdue(&self, term: u64, index: u64) -> Option<u64> {
+        if self.leads_and_term().1 != term {
+            return None;
+        }
+        self.overdue.note_quorum();
+        Some(index.max(self.overdue.least_index()?))
+    }
+
+    /// Runs a round for all reads that wait, and returns their index.
+    pub(crate) async fn read_index(&self, deadline: Instant) -> Result<u64> {
+        loop {
+            match self.stamped_term() {
+                Some(term) => {
+                    let index = self.confirm(deadline).await?;
+                    if let Some(index) = self.after_overdue(term, index) {
+                        return Ok(index);
+                    }
+                }
+                // Its error names the leader.
+                None if !self.leads_and_term().0 => drop(self.round(deadline).await?),
+                None => {}
+            }
+            if Instant::now() + CLOCK_POLL >= deadline {
+                let why =
+                    "the leader has not committed its first timestamp after an outage; try again";
+                return Err(Error::Unavailable(why.into()));
+            }
+            tokio::time::sleep(CLOCK_POLL).await;
         }
     }
 
-    /// Asks the voters for their terms. `None` if no quorum confirms this leader.
-    async fn probe(&self) -> Option<u64> {
-        let voters = {
+    /// Proves that this node still leads. Replies to entries that left after the call prove the
+    /// same as those to probes, and may come first.
+    async fn confirm(&self, deadline: Instant) -> Result<u64> {
+        let begin = Instant::now();
+        let asked = async {
+            // On a slow network, a second attempt costs more than the messages to all.
+            if !self.peers.round_trips().are_slow() {
+                let quickest = self.probes.quickest();
+                if let Ok(Some((index, _))) = timeout_at(begin + LATE, self.probe(&quickest)).await
+                {
+                    return Ok(index);
+                }
+            }
+            Box::pin(self.ask_all(begin, deadline)).await
+        };
+        tokio::select! {
+            biased;
+            index = self.lease_since(begin) => Ok(index),
+            index = asked => index,
+        }
+    }
+
+    /// Probes all voters. If that proves nothing, openraft's round finds out why: this node is
+    /// deposed, has not committed an entry yet, or its voters run a release without probes.
+    async fn ask_all(&self, begin: Instant, deadline: Instant) -> Result<u64> {
+        let voters: Vec<_> = {
             let metrics = self.metrics.borrow_watched();
             let members = &metrics.membership_config;
             let named = |id| Some(NodeRef { id, name: members.get_node(&id)?.name.clone() });
             members.voter_ids().filter(|id| *id != metrics.id).filter_map(named).collect()
         };
+        let mut probed = pin!(self.probe(&voters).fuse());
+        let (index, witnesses) = match timeout(LATE, &mut probed).await {
+            Ok(Some(confirmed)) => confirmed,
+            _ => tokio::select! {
+                index = self.rounds(begin, deadline) => return index,
+                Some(confirmed) = probed => confirmed,
+            },
+        };
+        self.probes.note_quickest(&voters, &witnesses);
+        Ok(index)
+    }
+
+    /// Asks these voters for their terms. Returns the index to wait for and the answers that prove
+    /// it, or `None` if no quorum confirms this leader.
+    async fn probe(&self, voters: &[NodeRef]) -> Option<(u64, Vec<Witness>)> {
         let (mut answers, mut witnesses) = (self.probes.send(&self.peers, voters), Vec::new());
         loop {
             witnesses.push(answers.recv().await?);
             if let Some(index) = self.index_if_witnessed(&witnesses) {
-                return Some(index);
+                return Some((index, witnesses));
             }
         }
     }

@@ -300,7 +300,8 @@ impl ReplicatedCache {
         loop {
             let tried = match (self.node.is_leader(), lease) {
                 (true, _) => self.node.leader_view().read_index(lease, None, deadline).await,
-                (false, _) if self.node.leader().is_none() => {
+                // The round in flight may still wait for the former leader.
+                (false, _) if !self.node.leader_view().knows_leader() => {
                     Err(Error::NotLeader { leader: None })
                 }
                 (false, false) => self.remote_rounds.index(deadline).await,
