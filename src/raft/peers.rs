@@ -15,9 +15,11 @@
 //! ([`Peers::note_refusal`]). That is why each call, and the first frame of each stream, carries a
 //! [`header`](Peers::header).
 //!
-//! Not here: checking the headers of others (`handshake`).
+//! Not here: checking the headers of others (`handshake`), and the stream that frequent calls share
+//! (`connection`).
 
 pub(super) mod client;
+mod connection;
 pub mod handshake;
 pub(super) mod hello;
 pub(super) mod host;
@@ -46,6 +48,7 @@ use tonic::{
 use uuid::Uuid;
 
 use self::{
+    connection::Connection,
     handshake::{KnownBoots, NodeIdentity},
     lifeline::PeerConnector,
     round_trips::RoundTrips,
@@ -129,7 +132,7 @@ pub struct Peers {
     tls: OnceLock<DialTls>,
     /// When a refusal last closed the connections to a name.
     misdirected: Arc<Mutex<HashMap<String, Instant>>>,
-    channels: Mutex<HashMap<(String, TrafficClass), Channel>>,
+    connections: Mutex<HashMap<String, HashMap<TrafficClass, Arc<Connection>>>>,
     boots: KnownBoots,
     seen_at: Arc<Mutex<HashMap<String, IpAddr>>>,
     client_addresses: Mutex<HashMap<u64, String>>,
@@ -167,7 +170,7 @@ impl Peers {
             resolver,
             tls: OnceLock::new(),
             misdirected: Arc::default(),
-            channels: Mutex::new(HashMap::new()),
+            connections: Mutex::default(),
             boots: KnownBoots::new(),
             seen_at: Arc::default(),
             client_addresses: Mutex::default(),
@@ -307,14 +310,17 @@ impl Peers {
 
     /// A connection to a node. `Err` is a sentence for the log.
     pub(crate) fn channel(&self, name: &str, class: TrafficClass) -> Result<Channel, String> {
-        let key = (name.to_string(), class);
-        let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(&key) {
-            return Ok(channel.clone());
+        Ok(self.connection(name, class)?.channel.clone())
+    }
+
+    fn connection(&self, name: &str, class: TrafficClass) -> Result<Arc<Connection>, String> {
+        let mut connections = self.connections.lock();
+        if let Some(connection) = connections.get(name).and_then(|all| all.get(&class)) {
+            return Ok(connection.clone());
         }
-        let channel = self.dial(name, class)?;
-        channels.insert(key, channel.clone());
-        Ok(channel)
+        let connection = Arc::new(Connection::new(self.dial(name, class)?));
+        connections.entry(name.to_owned()).or_default().insert(class, connection.clone());
+        Ok(connection)
     }
 
     /// Takes note of a failed call to a node, and disconnects if the call reached another node.
@@ -339,7 +345,7 @@ impl Peers {
     /// Drops the connections to a node. The next call connects again, and calls in progress
     /// continue.
     pub(crate) fn disconnect(&self, name: &str) {
-        self.channels.lock().retain(|(known, _), _| known != name);
+        self.connections.lock().remove(name);
     }
 
     fn dial(&self, name: &str, class: TrafficClass) -> Result<Channel, String> {

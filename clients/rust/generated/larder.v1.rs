@@ -1364,7 +1364,7 @@ pub struct ScanRequest {
     #[prost(bool, tag = "9")]
     pub reverse: bool,
     /// Return one page of `limit` keys, and a token for the next page. All pages show the read point
-    /// of the first one.
+    /// of the first one, except in a spread keyspace, where each reads the present state.
     #[prost(bool, tag = "10")]
     pub page: bool,
     /// The token from the previous page. Repeat all other fields of the first request, except `read`,

@@ -15,13 +15,17 @@
 //! The messages of Raft itself (`network`), and Hello, which must reach nodes that are no members
 //! yet (`hello`).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Status};
 
-use super::{Peers, TrafficClass, relay::Published};
+use super::{
+    Peers, TrafficClass,
+    connection::{Connection, Streamed},
+    relay::Published,
+};
 use crate::{
     error::{Error, NodeRef, Result},
     history::{Event, Page, Position},
@@ -84,7 +88,7 @@ impl<'a> MemberClient<'a> {
             lease,
             term: Some(term),
         };
-        let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
+        let answer = self.confirm(request, deadline).await?;
         answer
             .read_log
             .map(|id| id.index)
@@ -93,11 +97,16 @@ impl<'a> MemberClient<'a> {
 
     /// Asks the member for its term.
     pub(crate) async fn term(&self, deadline: Instant) -> Result<Witness> {
-        let request = pb::TermRequest { header: self.header() };
-        let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
+        let answer = self.confirm(pb::TermRequest { header: self.header() }, deadline).await?;
         answered_by(self.peers, self.to.id, answer.from)
             .map_err(|error| Error::Unavailable(error.to_string()))?;
         Ok(Witness { member: self.to.id, term: answer.term })
+    }
+
+    /// Sends a request that reads wait for.
+    async fn confirm<Q: Streamed>(&self, request: Q, deadline: Instant) -> Result<Q::Answer> {
+        let call = self.connection(TrafficClass::Control)?.call(request);
+        self.until(deadline, call).await?.map_err(|status| self.unavailable(&status))
     }
 
     /// Asks the leader for a read lease, or `returns` one.
@@ -136,7 +145,7 @@ impl<'a> MemberClient<'a> {
             commands: commands.into_iter().map(|command| command.bytes).collect(),
             timeout_ms: millis_left(deadline),
         };
-        let answer = match self.ask_leader(&request, deadline).await {
+        let answer = match self.ask_leader(request, deadline).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };
@@ -163,7 +172,7 @@ impl<'a> MemberClient<'a> {
             changes: transactions.into_iter().map(encode).collect(),
             timeout_ms: millis_left(deadline),
         };
-        let answer = match self.ask_leader(&request, deadline).await {
+        let answer = match self.ask_leader(request, deadline).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };
@@ -178,9 +187,8 @@ impl<'a> MemberClient<'a> {
     }
 
     /// Sends a message with writes to the leader.
-    async fn ask_leader<Q: Unary>(&self, request: &Q, deadline: Instant) -> Result<Q::Answer> {
-        let channel = self.channel(TrafficClass::Forward)?;
-        match timeout_at(deadline, peers::call(channel, request)).await {
+    async fn ask_leader<Q: Streamed>(&self, request: Q, deadline: Instant) -> Result<Q::Answer> {
+        match timeout_at(deadline, self.connection(TrafficClass::Forward)?.call(request)).await {
             Ok(answer) => self.received(answer).map_err(|status| failed_forward(self.to, &status)),
             Err(_) => Err(Error::OutcomeUnknown(format!("{} did not respond in time", self.to))),
         }
@@ -211,7 +219,7 @@ impl<'a> MemberClient<'a> {
     /// `Invalid` if the leader rejects `name`, otherwise `Unavailable`.
     pub async fn transfer_leader(&self, name: &str) -> Result<NodeRef> {
         let request = pb::TransferLeaderRequest { header: self.header(), name: name.into() };
-        let channel = self.channel(TrafficClass::Control)?;
+        let channel = self.connection(TrafficClass::Control)?.channel.clone();
         // The leader limits the time of a transfer.
         let answer = self.received(peers::call(channel, &request).await);
         let id = answer.map_err(|status| match status.code() {
@@ -308,12 +316,12 @@ impl<'a> MemberClient<'a> {
         Some(self.peers.header(self.to.id))
     }
 
-    fn channel(&self, class: TrafficClass) -> Result<Channel> {
+    fn connection(&self, class: TrafficClass) -> Result<Arc<Connection>> {
         // A request may have waited for the leader until this node became it.
         if self.to.id == self.peers.local_node().raft_id {
             return Err(Error::NotLeader { leader: Some(self.to.clone()) });
         }
-        self.peers.channel(&self.to.name, class).map_err(Error::Unavailable)
+        self.peers.connection(&self.to.name, class).map_err(Error::Unavailable)
     }
 
     fn node_ref(&self, id: u64) -> Option<NodeRef> {
@@ -337,7 +345,16 @@ impl<'a> MemberClient<'a> {
         request: &Q,
         deadline: Instant,
     ) -> Result<std::result::Result<Q::Answer, Status>> {
-        match timeout_at(deadline, peers::call(self.channel(class)?, request)).await {
+        let channel = self.connection(class)?.channel.clone();
+        self.until(deadline, peers::call(channel, request)).await
+    }
+
+    async fn until<T>(
+        &self,
+        deadline: Instant,
+        call: impl Future<Output = std::result::Result<T, Status>>,
+    ) -> Result<std::result::Result<T, Status>> {
+        match timeout_at(deadline, call).await {
             Ok(answer) => Ok(self.received(answer)),
             Err(_) => Err(Error::Unavailable(format!("{} did not respond in time", self.to))),
         }

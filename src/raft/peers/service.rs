@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     MAX_MESSAGE_BYTES,
+    connection::MAX_CALLS,
     handshake::Header,
     hello,
     host::PeerHost,
@@ -25,7 +26,10 @@ use crate::{
     error::{Error, NodeRef, Result},
     history::{Event, Position},
     observe::{Parents, ReadCount},
-    proto::raft::{self as pb, peer_server},
+    proto::raft::{
+        self as pb,
+        peer_server::{self, Peer as _},
+    },
     raft::{
         convert,
         error_texts::OUTCOME_IN_LOG,
@@ -59,6 +63,7 @@ pub(crate) fn service(host: Arc<PeerHost>) -> peer_server::PeerServer<PeerServic
 }
 
 /// Answers the calls of other nodes.
+#[derive(Clone)]
 pub(crate) struct PeerService {
     host: Arc<PeerHost>,
 }
@@ -84,6 +89,28 @@ impl PeerService {
         let node = self.host.voting()?;
         let own_vote = node.log().vote().map(convert::from_vote_record);
         Ok((node, convert::vote_request_from_pb(request, own_vote).map_err(malformed)?))
+    }
+
+    /// Runs a call of the stream `Calls`.
+    async fn answer(self, pb::Call { id, request }: pb::Call) -> Result<pb::CallResult, Status> {
+        use pb::{call::Request as Asked, call_result::Response as Answer};
+        macro_rules! call {
+            ($method:ident, $request:ident, $kind:path) => {
+                self.$method(Request::new($request)).await.map(|answer| $kind(answer.into_inner()))
+            };
+        }
+        let response = match request {
+            Some(Asked::ReadIndex(request)) => call!(read_index, request, Answer::ReadIndex),
+            Some(Asked::Term(request)) => call!(term, request, Answer::Term),
+            Some(Asked::Forward(request)) => call!(forward, request, Answer::Forward),
+            Some(Asked::Run(request)) => call!(run, request, Answer::Run),
+            None => Err(Status::unimplemented("this node does not know the call")),
+        };
+        let response = response.unwrap_or_else(|status| {
+            let (message, details) = (status.message().into(), status.details().to_vec().into());
+            Answer::Failure(pb::Failure { code: status.code().into(), message, details })
+        });
+        Ok(pb::CallResult { id, response: Some(response) })
     }
 
     fn vote_response(&self, answer: &VoteResponse<TypeConfig>) -> Response<pb::VoteResponse> {
@@ -134,6 +161,17 @@ impl peer_server::Peer for PeerService {
             futures::stream::once(async move { streams::append(host, request.into_inner()).await })
                 .try_flatten();
         Ok(Response::new(answers.boxed()))
+    }
+
+    type CallsStream = BoxStream<'static, Result<pb::CallResult, Status>>;
+
+    async fn calls(
+        &self,
+        request: Request<Streaming<pb::Call>>,
+    ) -> Result<Response<Self::CallsStream>, Status> {
+        let service = self.clone();
+        let calls = request.into_inner().map_ok(move |call| service.clone().answer(call));
+        Ok(Response::new(calls.try_buffer_unordered(MAX_CALLS).boxed()))
     }
 
     async fn vote(

@@ -6,6 +6,7 @@ use openraft::{
     raft::AppendEntriesRequest,
 };
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tonic::Code;
 
 use super::{hello::hello, *};
 use crate::{
@@ -172,5 +173,36 @@ async fn a_caller_is_reached_at_its_last_address_while_its_name_does_not_resolve
         if why.contains("there is no such name") {
             break;
         }
+    }
+}
+
+/// The node runs no Raft, so it refuses each call.
+#[tokio::test]
+async fn a_call_on_the_stream_fails_as_one_of_its_own() {
+    let table = Arc::new(TableResolver::new());
+    let me = peers("0", Uuid::from_u128(10), table.clone());
+    let peer = Peer::serve(Uuid::from_u128(11)).await;
+    table.set("node-1", [peer.address]);
+    let connection = me.connection("1", TrafficClass::Control).unwrap();
+    let refusal = async || {
+        let request = pb::TermRequest { header: Some(me.header(11)) };
+        let status = connection.clone().call(request).await.unwrap_err();
+        (status.code(), status.message().to_owned(), handshake::is_misdirected(&status))
+    };
+    let own = refusal().await;
+    assert_eq!((own.0, own.2, connection.streamed_calls()), (Code::FailedPrecondition, true, 0));
+    while connection.streamed_calls() < 3 {
+        assert_eq!(refusal().await, own);
+    }
+
+    let large =
+        pb::ForwardRequest { commands: vec![vec![0; 1 << 20].into()], ..Default::default() };
+    let status = connection.clone().call(large).await.unwrap_err();
+    assert_eq!((status.code(), connection.streamed_calls()), (Code::FailedPrecondition, 3));
+
+    // The end of the stream proves nothing about a call, so it must not look like a refusal.
+    peer.stop().await;
+    while connection.streamed_calls() > 0 {
+        assert_ne!(refusal().await.0, Code::FailedPrecondition);
     }
 }
