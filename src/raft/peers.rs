@@ -15,7 +15,7 @@
 //! ([`Peers::note_refusal`]). That is why each call, and the first frame of each stream, carries a
 //! [`header`](Peers::header).
 //!
-//! Not here: checking the headers of others (`handshake`), and the stream that frequent calls share
+//! Not here: checking the headers of others (`handshake`), and the stream that confirms reads
 //! (`connection`).
 
 pub(super) mod client;

@@ -47,7 +47,7 @@ spec:
           command: [/usr/local/bin/larder]
           # In a full cache, add --evict, which lets the keys of the test evict yours.
           # To load the cluster as the libraries do, add --exactly-once, or use --workload lock.
-          # With a --value-size above 16MiB, set the memory limit below to 16 times that size.
+          # With a --value-size above 32MiB, set the memory limit below to 16 times that size.
           args: [bench, --workload, ycsb-b, --max-p99, 20ms]
           envFrom:
             - configMapRef:

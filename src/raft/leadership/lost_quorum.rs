@@ -4,7 +4,7 @@
 //! Such a leader goes on with its heartbeats. A follower that hears them neither votes nor
 //! campaigns, although a majority that cannot reach the leader may need it. So each frame says for
 //! how long no quorum has replied. If that is long, and a candidate asks for a pre-vote, the
-//! follower refuses the leader's frames for the time of an election.
+//! follower refuses the leader's frames and probes for the time of an election.
 //!
 //! # Invariants
 //! - Refusing frames is the same as losing them, so no lease depends on this module.
@@ -60,8 +60,12 @@ impl LeaderQuorum {
         if planted::has(Bug::BelievedLeader) {
             self.confirmed_at = Some(now);
         }
-        let is_refusing = |since| now - since < REFUSAL_TIMEOUTS * self.timeout;
-        !(self.is_lost(now) && self.refused_at.is_some_and(is_refusing))
+        !self.is_refusing(now)
+    }
+
+    pub(crate) fn is_refusing(&self, now: Instant) -> bool {
+        let lasts = |since| now - since < REFUSAL_TIMEOUTS * self.timeout;
+        self.is_lost(now) && self.refused_at.is_some_and(lasts)
     }
 
     /// Records a candidate's request for a pre-vote.
@@ -96,6 +100,7 @@ mod tests {
         quorum.note_candidate(at(5));
         assert!(quorum.accepts(at(15), &frame(1, 15)), "the candidate came too early");
         quorum.note_candidate(at(20));
+        assert!(quorum.is_refusing(at(20)), "probes are refused before the next frame");
         assert!(!quorum.accepts(at(39), &frame(1, 39)));
         quorum.note_candidate(at(39));
         assert!(quorum.accepts(at(41), &frame(1, 41)), "the leader gets another chance");

@@ -182,7 +182,7 @@ impl LeaderView {
         leader_in(&self.reads.metrics.borrow_watched())
     }
 
-    /// Whether there is a [`Self::leader`].
+    /// Whether this node knows which member leads.
     pub fn knows_leader(&self) -> bool {
         self.reads.metrics.borrow_watched().current_leader.is_some()
     }
@@ -379,6 +379,11 @@ impl LeaderView {
         // A deposed leader must get the reply that tells it so.
         self.reads.leads_and_term().1 > report.term
             || self.leader_quorum.lock().accepts(Instant::now(), report)
+    }
+
+    /// Whether this node refuses its leader's frames at present. See `lost_quorum`.
+    pub(crate) fn refuses_leader(&self) -> bool {
+        self.leader_quorum.lock().is_refusing(Instant::now())
     }
 
     /// Records a candidate's request for a pre-vote.

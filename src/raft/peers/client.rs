@@ -145,7 +145,7 @@ impl<'a> MemberClient<'a> {
             commands: commands.into_iter().map(|command| command.bytes).collect(),
             timeout_ms: millis_left(deadline),
         };
-        let answer = match self.ask_leader(request, deadline).await {
+        let answer = match self.ask_leader(&request, deadline).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };
@@ -172,7 +172,7 @@ impl<'a> MemberClient<'a> {
             changes: transactions.into_iter().map(encode).collect(),
             timeout_ms: millis_left(deadline),
         };
-        let answer = match self.ask_leader(request, deadline).await {
+        let answer = match self.ask_leader(&request, deadline).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };
@@ -187,8 +187,9 @@ impl<'a> MemberClient<'a> {
     }
 
     /// Sends a message with writes to the leader.
-    async fn ask_leader<Q: Streamed>(&self, request: Q, deadline: Instant) -> Result<Q::Answer> {
-        match timeout_at(deadline, self.connection(TrafficClass::Forward)?.call(request)).await {
+    async fn ask_leader<Q: Unary>(&self, request: &Q, deadline: Instant) -> Result<Q::Answer> {
+        let channel = self.connection(TrafficClass::Forward)?.channel.clone();
+        match timeout_at(deadline, peers::call(channel, request)).await {
             Ok(answer) => self.received(answer).map_err(|status| failed_forward(self.to, &status)),
             Err(_) => Err(Error::OutcomeUnknown(format!("{} did not respond in time", self.to))),
         }

@@ -1,16 +1,16 @@
-//! A connection to another node, with a standing stream for the calls that clients cause.
+//! A connection to another node, with a standing stream for the calls that confirm reads.
 //!
 //! # Purpose
 //! A gRPC call opens an HTTP/2 stream. That takes a packet for the headers, and several times the
-//! CPU time of a small message. So read indexes, probes and forwarded writes share one stream
+//! CPU time of a small message. So requests for a read index, and probes, share one stream
 //! instead, `Calls`. The other node answers them with the same methods, in any order.
 //!
 //! # Invariants
 //! - A call takes the stream only once the other node has accepted that. Until then, and with
 //!   release 0.5, it is a call of its own. So no call is ever sent twice.
 //! - The end of the stream fails its calls like a broken connection: they may have arrived.
-//! - A stream keeps buffers of the size of its largest message, and later messages wait behind it.
-//!   So a large request is a call of its own, and a large response closes the stream.
+//! - All messages are small, and change nothing. Forwarded writes stay calls of their own: a large
+//!   response would delay the other calls, and a write that its sender gave up would still run.
 //!
 //! # Not here
 //! Deadlines and the meaning of errors (`client`), and the receiving half (`service`).
@@ -18,7 +18,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -27,22 +26,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
 
 use super::{MAX_MESSAGE_BYTES, call};
-use crate::{
-    proto::{
-        Unary,
-        raft::{self as pb, call::Request, call_result::Response, peer_client::PeerClient},
-    },
-    threshold,
+use crate::proto::{
+    Unary,
+    raft::{self as pb, call::Request, call_result::Response, peer_client::PeerClient},
 };
 
 /// The most unanswered calls on a stream. Further ones are calls of their own.
 pub(super) const MAX_CALLS: usize = 256;
 /// The pause between the end of a stream and the next one.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-threshold! {
-    /// Beside a larger message, a call of its own costs little.
-    const LARGE_CALL_BYTES = 64 * 1024, at least 512;
-}
 
 /// A request that may take the stream.
 pub(super) trait Streamed: Unary + Sized {
@@ -69,8 +61,6 @@ macro_rules! streamed {
 streamed! {
     ReadIndexRequest = ReadIndex,
     TermRequest = Term,
-    ForwardRequest = Forward,
-    RunRequest = Run,
 }
 
 /// One class of traffic to one node. Its stream ends after it, with the last response.
@@ -95,7 +85,7 @@ enum CallStream {
 #[derive(Debug)]
 enum Phase {
     Opening,
-    Open { waiting: BTreeMap<u64, Reply>, had_large_response: bool },
+    Open { waiting: BTreeMap<u64, Reply> },
     Ended,
 }
 
@@ -112,9 +102,7 @@ impl Connection {
         self: Arc<Self>,
         request: Q,
     ) -> Result<Q::Answer, Status> {
-        let is_large = LARGE_CALL_BYTES.reached_if(request.encoded_len() > LARGE_CALL_BYTES.get());
-        let sent = if is_large { Err(request) } else { self.send_on_stream(request) };
-        let pending = match sent {
+        let pending = match self.send_on_stream(request) {
             Ok(pending) => pending,
             Err(request) => return Box::pin(call(self.channel.clone(), &request)).await,
         };
@@ -133,7 +121,7 @@ impl Connection {
             CallStream::Begun { calls, next_id, phase } => {
                 match &mut *phase.lock() {
                     Phase::Opening => return Err(request),
-                    Phase::Open { waiting, had_large_response: false } => {
+                    Phase::Open { waiting } => {
                         let slot = calls.try_reserve().ok().filter(|_| waiting.len() < MAX_CALLS);
                         let Some(slot) = slot else { return Err(request) };
                         let (reply, pending) = oneshot::channel();
@@ -142,7 +130,7 @@ impl Connection {
                         slot.send(pb::Call { id: *next_id, request: Some(request.into_request()) });
                         return Ok(pending);
                     }
-                    Phase::Open { .. } | Phase::Ended => {}
+                    Phase::Ended => {}
                 }
                 *stream = CallStream::Paused(Instant::now() + REOPEN_PAUSE);
             }
@@ -158,8 +146,7 @@ impl Connection {
             let ended = receive(channel, requests, &shared).await.err();
             let why = ended.as_ref().map_or("the node has ended the stream", Status::message);
             let last = std::mem::replace(&mut *shared.lock(), Phase::Ended);
-            if let Phase::Open { waiting, .. } = last {
-                // Without the code and the source, which could pass for proof that nothing was done.
+            if let Phase::Open { waiting } = last {
                 waiting.into_values().for_each(|reply| drop(reply.send(Err(Status::unknown(why)))));
             }
         });
@@ -175,17 +162,15 @@ async fn receive(
 ) -> Result<(), Status> {
     let mut client = PeerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let mut results = client.calls(ReceiverStream::new(requests)).await?.into_inner();
-    *phase.lock() = Phase::Open { waiting: BTreeMap::new(), had_large_response: false };
+    *phase.lock() = Phase::Open { waiting: BTreeMap::new() };
     while let Some(result) = results.message().await? {
-        let is_large = result.encoded_len() > LARGE_CALL_BYTES.get();
         let response = match result.response {
             Some(Response::Failure(pb::Failure { code, message, details })) => {
                 Err(Status::with_details(code.into(), message, details))
             }
             response => response.ok_or_else(|| Status::internal("the response is empty")),
         };
-        if let Phase::Open { waiting, had_large_response } = &mut *phase.lock() {
-            *had_large_response |= is_large;
+        if let Phase::Open { waiting } = &mut *phase.lock() {
             // The caller may have given up.
             drop(waiting.remove(&result.id).map(|reply| reply.send(response)));
         }

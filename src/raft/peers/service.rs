@@ -94,16 +94,14 @@ impl PeerService {
     /// Runs a call of the stream `Calls`.
     async fn answer(self, pb::Call { id, request }: pb::Call) -> Result<pb::CallResult, Status> {
         use pb::{call::Request as Asked, call_result::Response as Answer};
-        macro_rules! call {
-            ($method:ident, $request:ident, $kind:path) => {
-                self.$method(Request::new($request)).await.map(|answer| $kind(answer.into_inner()))
-            };
-        }
         let response = match request {
-            Some(Asked::ReadIndex(request)) => call!(read_index, request, Answer::ReadIndex),
-            Some(Asked::Term(request)) => call!(term, request, Answer::Term),
-            Some(Asked::Forward(request)) => call!(forward, request, Answer::Forward),
-            Some(Asked::Run(request)) => call!(run, request, Answer::Run),
+            Some(Asked::ReadIndex(request)) => {
+                let answer = self.read_index(Request::new(request)).await;
+                answer.map(Response::into_inner).map(Answer::ReadIndex)
+            }
+            Some(Asked::Term(request)) => {
+                self.term(Request::new(request)).await.map(Response::into_inner).map(Answer::Term)
+            }
             None => Err(Status::unimplemented("this node does not know the call")),
         };
         let response = response.unwrap_or_else(|status| {
@@ -334,7 +332,12 @@ impl peer_server::Peer for PeerService {
         request: Request<pb::TermRequest>,
     ) -> Result<Response<pb::TermResponse>, Status> {
         self.admit(request, |it| &mut it.header)?;
-        let term = self.host.running()?.saved_term();
+        let node = self.host.running()?;
+        // Otherwise a leader that can commit no expiry would go on serving reads.
+        if node.leader_view().refuses_leader() {
+            return Err(Status::unavailable("this node has left a leader without a quorum"));
+        }
+        let term = node.saved_term();
         Ok(Response::new(pb::TermResponse { from: self.host.identity(), term }))
     }
 

@@ -195,11 +195,6 @@ async fn a_call_on_the_stream_fails_as_one_of_its_own() {
         assert_eq!(refusal().await, own);
     }
 
-    let large =
-        pb::ForwardRequest { commands: vec![vec![0; 1 << 20].into()], ..Default::default() };
-    let status = connection.clone().call(large).await.unwrap_err();
-    assert_eq!((status.code(), connection.streamed_calls()), (Code::FailedPrecondition, 3));
-
     // The end of the stream proves nothing about a call, so it must not look like a refusal.
     peer.stop().await;
     while connection.streamed_calls() > 0 {

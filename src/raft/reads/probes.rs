@@ -3,7 +3,8 @@
 //! A probe changes nothing on the voter, so it costs less than a heartbeat, and grants no lease.
 //! Probes also overlap, whereas openraft sends a member one heartbeat at a time.
 //!
-//! A quorum is enough. So a round first asks only the voters that confirmed the round before.
+//! A quorum is enough. So a round first asks only the voters that were quickest when all were
+//! last asked.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -21,12 +22,15 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The most unanswered probes of one voter.
 const MAX_UNANSWERED: usize = 64;
 
+/// After this time all voters are asked again, because another one may be quicker by now.
+const QUICKEST_LIFETIME: Duration = Duration::from_millis(100);
+
 /// The probes of a leader.
 #[derive(Debug, Default)]
 pub(crate) struct Probes {
     probed: Mutex<HashMap<u64, Probed>>,
-    /// The voters whose answers confirmed the last round that asked all.
-    quickest: Mutex<Arc<[NodeRef]>>,
+    /// The voters whose answers confirmed the last round that asked all, and when that was.
+    quickest: Mutex<Option<(Arc<[NodeRef]>, Instant)>>,
 }
 
 #[derive(Debug, Default)]
@@ -37,15 +41,17 @@ struct Probed {
 }
 
 impl Probes {
-    /// The voters to ask first. They may be no quorum any more.
-    pub(crate) fn quickest(&self) -> Arc<[NodeRef]> {
-        self.quickest.lock().clone()
+    /// The voters to ask first, unless it is time to ask all. They may be no quorum any more.
+    pub(crate) fn quickest(&self, now: Instant) -> Option<Arc<[NodeRef]>> {
+        let (voters, noted) = self.quickest.lock().clone()?;
+        (now < noted + QUICKEST_LIFETIME).then_some(voters)
     }
 
     /// Notes which of all `voters` were the first to confirm a round.
     pub(crate) fn note_quickest(&self, voters: &[NodeRef], witnesses: &[Witness]) {
         let confirmed = |voter: &&NodeRef| witnesses.iter().any(|one| one.member == voter.id);
-        *self.quickest.lock() = voters.iter().filter(confirmed).cloned().collect();
+        let quickest = voters.iter().filter(confirmed).cloned().collect();
+        *self.quickest.lock() = Some((quickest, Instant::now()));
         let mut probed = self.probed.lock();
         probed.retain(|id, one| one.unanswered > 0 || voters.iter().any(|voter| voter.id == *id));
     }
@@ -79,5 +85,20 @@ impl Probes {
             });
         }
         answers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_was_late_once_is_asked_again() {
+        let (probes, before) = (Probes::default(), Instant::now());
+        let voters = [1, 2].map(|id| NodeRef { id, name: id.to_string() });
+        assert_eq!(probes.quickest(before), None);
+        probes.note_quickest(&voters, &[Witness { member: 2, term: 1 }]);
+        assert_eq!(probes.quickest(before).as_deref(), Some(&voters[1..]));
+        assert_eq!(probes.quickest(Instant::now() + QUICKEST_LIFETIME), None);
     }
 }

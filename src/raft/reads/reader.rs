@@ -233,12 +233,11 @@ impl LeaderReads {
         let begin = Instant::now();
         let asked = async {
             // On a slow network, a second attempt costs more than the messages to all.
-            if !self.peers.round_trips().are_slow() {
-                let quickest = self.probes.quickest();
-                if let Ok(Some((index, _))) = timeout_at(begin + LATE, self.probe(&quickest)).await
-                {
-                    return Ok(index);
-                }
+            if !self.peers.round_trips().are_slow()
+                && let Some(quickest) = self.probes.quickest(begin)
+                && let Ok(Some((index, _))) = timeout_at(begin + LATE, self.probe(&quickest)).await
+            {
+                return Ok(index);
             }
             Box::pin(self.ask_all(begin, deadline)).await
         };

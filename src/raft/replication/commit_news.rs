@@ -8,7 +8,7 @@
 //!
 //! # Edge cases
 //! - A member that waits for a commit does not wait longer: [`CommitNews::wanted`] releases what is
-//!   held back. A round of reads needs no such call, because its heartbeats carry the commit.
+//!   held back.
 //! - The first request of a stream is never held back. openraft may need its answer to find out
 //!   which entries the member has.
 

@@ -183,8 +183,7 @@ pub(crate) struct PeerNetwork {
 
 /// The stream that all heartbeats to a member share.
 ///
-/// openraft asks for a stream for each heartbeat, and each round of reads is a heartbeat. Opening a
-/// stream costs more than the message.
+/// openraft asks for a stream for each heartbeat. Opening a stream costs more than the message.
 struct Heartbeats {
     frames: FrameBuilder,
     requests: mpsc::Sender<pb::AppendRequest>,

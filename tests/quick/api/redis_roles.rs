@@ -120,7 +120,7 @@ async fn refused(client: &mut Client, command: &str, error: &str) {
 #[tokio::test]
 async fn no_role_changes_or_reads_the_code_of_another() {
     let (older, present) = (server_at(3).await, server().await);
-    for (level, server) in [(3, &*older), (FEATURE_LEVEL, &*present)] {
+    for server in [&*older, &*present] {
         let (mut cart, mut shop) = (login(server, "cart").await, login(server, "shop").await);
         let (mut data, mut viewer) = (login(server, "data").await, login(server, "viewer").await);
         cart.ask(&load("LOAD", ("a", "f"), 1, 0), "$1\na").await;
