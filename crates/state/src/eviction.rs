@@ -202,9 +202,6 @@ impl Change<'_> {
             }
             return self.keyspace.bytes() <= to;
         }
-        if self.keyspace.bytes() > to {
-            self.keyspace.protect_young_keys();
-        }
         // Each try continues where the last one gave up.
         let tries =
             if self.feature_level < METERED_LEVEL { 1 } else { 1 + spared_keys / SURELY_SPARED };

@@ -7,14 +7,9 @@
 //! Whatever fits there also fits into the group, which shrinks after the command. Limits that
 //! are a fraction of the cap follow the group's cap, so they are the same in every member.
 //!
-//! Each member has its own SIEVE queues, and all act as one queue. Each hand stops at its next key
-//! without a mark, and the oldest of these candidates is the victim. Orders of different members
-//! are unrelated, so the version gives the age. A hand waits at the end of its queue, and all begin
-//! the next round together. So every key is visited equally often, also in a small database.
-//!
-//! A divided "default" has too many queues to compare. Then, and below [`EVICTION_BY_AGE_LEVEL`],
-//! the group moves one hand by one key at a time, and chooses the member in proportion to its
-//! evictable keys. Taking whole victims that way would evict the hot keys of a small database.
+//! Each member has its own SIEVE queues. The group moves one hand by one key at a time, and chooses
+//! the member in proportion to its evictable keys. So every key is visited equally often, as in one
+//! queue. Taking whole victims in that proportion would evict the hot keys of a small database.
 //!
 //! # Invariants
 //! - Between commands, each member has the group's cap as its effective cap, and one policy.
@@ -26,9 +21,7 @@ use super::{
     ENTRY_OVERHEAD_BYTES, METERED_LEVEL, Machine, Policy,
     databases::{BASE_ID, is_database},
     hash::EntryHash,
-    keyspace::{
-        EVICTION_BY_AGE_LEVEL, Keyspace, MARK_MAX, ROUNDS, SWEEP_CHUNKS, Standing, YOUNG_PART,
-    },
+    keyspace::{Keyspace, MARK_MAX, Standing},
     map::Record,
 };
 use crate::planted::{self, Bug};
@@ -245,13 +238,8 @@ impl Machine {
         if !demand.is_open() {
             return;
         }
-        let is_by_age = self.feature_level >= EVICTION_BY_AGE_LEVEL
-            && !self.served_members().any(|(_, member)| member.is_divided());
         match self.keyspaces.get(&0).map(|default| default.policy) {
-            Some(policy @ (Policy::AllKeys | Policy::Volatile)) if is_by_age => {
-                self.evict_by_age(demand, policy == Policy::Volatile, spared, hash)
-            }
-            Some(Policy::AllKeys | Policy::Volatile) => self.evict_by_length(demand, spared, hash),
+            Some(Policy::AllKeys | Policy::Volatile) => self.evict_by_sieve(demand, spared, hash),
             Some(Policy::VolatileTtl) => self.evict_by_deadline(demand, spared, hash),
             Some(Policy::NoEviction) | None => {}
         }
@@ -300,71 +288,7 @@ impl Machine {
         }
     }
 
-    /// The undivided members that may give victims.
-    fn evicting_members(&mut self) -> impl Iterator<Item = (u32, &mut Keyspace)> {
-        let members = self.keyspaces.iter_mut().filter(|(id, _)| **id == 0 || is_database(**id));
-        members.filter(|(_, one)| is_served(one) && one.has_victims()).map(|(id, one)| (*id, one))
-    }
-
-    /// Whether the hands have only young keys left. Transactions make versions look too young, and
-    /// hands at the end of their queues do the same to orders. So both must agree.
-    fn has_only_young(&self, candidates: &[(u32, Record)]) -> bool {
-        let young = self.served_members().map(|(_, one)| one.evictable()).sum::<u64>() / YOUNG_PART;
-        let keys_after = |(id, candidate): &(u32, Record)| {
-            self.keyspaces.get(id).map_or(0, |member| member.whole.next - candidate.order())
-        };
-        // A new key in a full group takes two revisions: its own, and that of its victim.
-        candidates.iter().all(|(_, one)| self.revision.saturating_sub(one.version()) < 2 * young)
-            && candidates.iter().map(keys_after).sum::<u64>() < young
-    }
-
-    fn evict_by_age(
-        &mut self,
-        mut demand: Demand,
-        needs_deadline: bool,
-        spared: impl Fn(&Record) -> bool,
-        hash: &mut EntryHash,
-    ) {
-        // All members together pass as many keys for one victim as a keyspace does.
-        let chunks = SWEEP_CHUNKS / self.served_members().count().max(1);
-        let mut skipped = 0_u64;
-        // The rest of the current round, and then enough rounds to remove every mark.
-        for round in 0..=ROUNDS {
-            let candidates = self.evicting_members().filter_map(|(id, member)| {
-                if round > 0 {
-                    member.whole.begin_round(needs_deadline);
-                }
-                Some((id, member.whole.candidate(needs_deadline, chunks)?))
-            });
-            let mut candidates: Vec<_> = candidates.collect();
-            // Otherwise the used keys of an idle member would leave the others no memory.
-            if round == 0 && self.has_only_young(&candidates) {
-                continue;
-            }
-            while let Some(oldest) =
-                (0..candidates.len()).min_by_key(|at| candidates[*at].1.version())
-            {
-                let (id, candidate) = candidates.swap_remove(oldest);
-                if spared(&candidate) {
-                    skipped += 1;
-                    if skipped.is_multiple_of(STEPS_PER_REMOVAL) {
-                        demand.count(0);
-                    }
-                } else {
-                    demand.count(self.evict_member(id, &candidate, hash));
-                }
-                let Some(member) = self.keyspaces.get_mut(&id) else { return };
-                member.whole.pass(&candidate);
-                if !demand.is_open() {
-                    return;
-                }
-                candidates
-                    .extend(member.whole.candidate(needs_deadline, chunks).map(|next| (id, next)));
-            }
-        }
-    }
-
-    fn evict_by_length(
+    fn evict_by_sieve(
         &mut self,
         mut demand: Demand,
         spared: impl Fn(&Record) -> bool,

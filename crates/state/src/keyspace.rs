@@ -11,10 +11,7 @@
 //! ([`Ghost`]).
 //!
 //! Keys with a deadline have their own queue, so the volatile policies need not search for them.
-//! Under [`Policy::AllKeys`] both queues act as one: each hand stops at its next key without a
-//! mark, its *candidate*, and the older candidate is the victim. A hand waits at the end of its
-//! queue, and both begin the next round together. Below [`EVICTION_BY_AGE_LEVEL`], the queues give
-//! victims in proportion to their lengths.
+//! [`Policy::AllKeys`] takes victims from both queues in proportion to their lengths.
 //!
 //! # Partitions
 //! A keyspace that is spread is first divided: its keys go from one set of [`Trees`] to one for
@@ -47,13 +44,7 @@ use super::{
 use crate::time::UnixMillis;
 
 pub use {defragment::Defragmentation, value_size::ValueSize};
-pub(super) use {
-    defragment::Moved,
-    divided::TreeGroup,
-    drain::Parts,
-    trees::{ROUNDS, SWEEP_CHUNKS, Trees},
-    victims::{EVICTION_BY_AGE_LEVEL, YOUNG_PART},
-};
+pub(super) use {defragment::Moved, divided::TreeGroup, drain::Parts, trees::Trees};
 
 /// From this feature level on, small collections count as packed, and snapshots and the history
 /// have them in that form. In memory they are packed at every level.

@@ -9,9 +9,9 @@ use crate::{
 
 /// The hand passes at most this many times 64 keys for one victim. Then it evicts the next key,
 /// whatever its mark.
-pub(crate) const SWEEP_CHUNKS: usize = 256;
+const SWEEP_CHUNKS: usize = 256;
 /// The hand needs one round per mark until all keys that are not spared have none.
-pub(crate) const ROUNDS: usize = MARK_MAX as usize + 1;
+const ROUNDS: usize = MARK_MAX as usize + 1;
 /// How many spared keys the hand may meet before it gives up. This is replicated state: a change
 /// needs a new feature level.
 pub(super) const MAX_SPARED: usize = SURELY_SPARED * ROUNDS;
@@ -37,8 +37,8 @@ pub(crate) struct Trees {
     pub(crate) expiring: Queue,
     /// The order of the next new key.
     pub(crate) next: u64,
-    /// Chooses the queue in [`Self::victim`]. Each eviction adds the length of the expiring queue;
-    /// when the sum reaches the length of both, the expiring queue gives the victim.
+    /// Chooses the queue if both may give a victim. Each eviction adds the length of the expiring
+    /// queue; when the sum reaches the length of both, the expiring queue gives the victim.
     pub(crate) turn: u64,
     /// Only for a partition.
     pub(crate) arrival: Arrival,
@@ -249,64 +249,7 @@ impl Trees {
         MAX_SPARED.min(self.map.len() * ROUNDS)
     }
 
-    /// Whether keys with and without a deadline exist.
-    pub(super) fn has_both_queues(&self) -> bool {
-        self.lasting.records.len() > 0 && self.expiring.records.len() > 0
-    }
-
-    /// The queues that a policy evicts from.
-    fn queues(&mut self, needs_deadline: bool) -> impl Iterator<Item = &mut Queue> {
-        [&mut self.lasting, &mut self.expiring].into_iter().skip(usize::from(needs_deadline))
-    }
-
-    /// Moves each hand to its next key without a mark, but past at most `chunks` times 64 keys.
-    /// Returns the older key at the hands; `None` if the hands are at the ends of their queues.
-    pub(crate) fn candidate(&mut self, needs_deadline: bool, chunks: usize) -> Option<Record> {
-        let end = self.next;
-        let candidates = self.queues(needs_deadline).filter_map(|queue| {
-            let found = queue.records.sweep_to_end(queue.hand, chunks);
-            queue.hand = found.as_ref().map_or(end, Record::order);
-            found
-        });
-        candidates.min_by_key(Record::order)
-    }
-
-    /// Moves the hand that is at this candidate past it.
-    pub(crate) fn pass(&mut self, candidate: &Record) {
-        let expires = candidate.deadline().is_some();
-        let queue = if expires { &mut self.expiring } else { &mut self.lasting };
-        queue.hand = candidate.order() + 1;
-    }
-
-    /// Moves the hands back to the oldest keys.
-    pub(crate) fn begin_round(&mut self, needs_deadline: bool) {
-        self.queues(needs_deadline).for_each(|queue| queue.hand = 0);
-    }
-
-    /// The next key to evict from both queues, which must not be empty. Skips up to `most` spared
-    /// keys for each queue.
-    pub(super) fn oldest_victim(
-        &mut self,
-        spared: impl Fn(&Record) -> bool,
-        most: usize,
-    ) -> Option<Record> {
-        let mut skipped = 0;
-        while skipped <= 2 * most {
-            let Some(candidate) = self.candidate(false, SWEEP_CHUNKS) else {
-                self.begin_round(false);
-                continue;
-            };
-            self.pass(&candidate);
-            if !spared(&candidate) {
-                return Some(candidate);
-            }
-            skipped += 1;
-        }
-        None
-    }
-
-    /// The next key to evict by SIEVE, skipping up to `most` spared ones. The queue is chosen in
-    /// proportion to its length.
+    /// The next key to evict by SIEVE, skipping up to `most` spared ones.
     pub(super) fn victim(
         &mut self,
         needs_deadline: bool,

@@ -3,15 +3,8 @@
 //! In a divided keyspace, a partition gives the victim with a probability in proportion to its
 //! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
 
-use super::{Keyspace, Trees, hash, trees::MAX_SPARED};
+use super::{Keyspace, hash, trees::MAX_SPARED};
 use crate::{Policy, map::Record};
-
-/// From this feature level on, the queue with the oldest candidate gives the victim. Below it,
-/// queues give victims in proportion to their lengths.
-pub(crate) const EVICTION_BY_AGE_LEVEL: u32 = 6;
-/// A key is young until the new keys after it are this fraction of all keys (1/16). This is
-/// replicated state: a change needs a new feature level.
-pub(crate) const YOUNG_PART: u64 = 16;
 
 impl Keyspace {
     pub(crate) fn has_victims(&self) -> bool {
@@ -60,21 +53,6 @@ impl Keyspace {
         self.policy == Policy::NoEviction || self.pinned_bytes() + spared.sum::<u64>() <= to
     }
 
-    fn orders_queues_by_age(&self) -> bool {
-        self.policy == Policy::AllKeys && self.feature_level >= EVICTION_BY_AGE_LEVEL
-    }
-
-    /// Begins the next round early if the hands of both queues have only young keys left.
-    /// Otherwise the used keys of an idle queue would leave the other queue no memory.
-    pub(crate) fn protect_young_keys(&mut self) {
-        if self.orders_queues_by_age() && !self.is_divided() && self.whole.has_both_queues() {
-            let Trees { lasting, expiring, next, .. } = &self.whole;
-            if next.saturating_sub(lasting.hand.min(expiring.hand)) < self.keys() / YOUNG_PART {
-                self.whole.begin_round(false);
-            }
-        }
-    }
-
     /// The next key to evict, skipping spared ones. If more than
     /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go.
     /// The key stays until [`Self::evict`] removes it.
@@ -85,13 +63,8 @@ impl Keyspace {
             Policy::Volatile => true,
             Policy::AllKeys => false,
         };
-        let is_by_age = self.orders_queues_by_age();
-        let victim = |trees: &mut Trees, most| match is_by_age && trees.has_both_queues() {
-            true => trees.oldest_victim(spared, most),
-            false => trees.victim(needs_deadline, spared, most),
-        };
         if !self.is_divided() {
-            return victim(&mut self.whole, MAX_SPARED);
+            return self.whole.victim(needs_deadline, spared, MAX_SPARED);
         }
         let nth = hash(&self.evictions.to_le_bytes()).checked_rem(self.evictable())?;
         let (chosen, all) = (self.place_of_nth(nth, needs_deadline), self.places(self.scope()));
@@ -100,7 +73,7 @@ impl Keyspace {
         [chosen].into_iter().chain(later).chain(all.filter(|place| *place < chosen)).find_map(
             |place| {
                 let most = self.trees(place)?.most_spared();
-                self.edit(place, |trees| victim(trees, most))
+                self.edit(place, |trees| trees.victim(needs_deadline, spared, most))
             },
         )
     }

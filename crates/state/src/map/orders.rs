@@ -140,28 +140,16 @@ impl OrderQueue {
     /// `max_chunks` records, it returns the next record whatever its mark. Returns `None` if the
     /// queue is empty.
     pub(crate) fn sweep(&mut self, from: u64, max_chunks: usize) -> Option<(u64, Record)> {
-        let (mut hand, mut budget) = (from, max_chunks.saturating_mul(CHUNK));
-        while self.len() > 0 {
-            if let Some(victim) = self.sweep_within(hand, &mut budget) {
-                return Some((victim.order(), victim));
-            }
-            hand = 0;
+        if self.len() == 0 {
+            return None;
         }
-        None
-    }
-
-    /// Like [`Self::sweep`], but returns `None` at the end of the queue.
-    pub(crate) fn sweep_to_end(&mut self, from: u64, max_chunks: usize) -> Option<Record> {
-        self.sweep_within(from, &mut max_chunks.saturating_mul(CHUNK))
-    }
-
-    /// Sweeps up to the end of the queue, and subtracts the passed records from `budget`.
-    fn sweep_within(&mut self, mut hand: u64, budget: &mut usize) -> Option<Record> {
-        while *budget > 0 {
+        let mut budget = max_chunks.saturating_mul(CHUNK);
+        let mut hand = from;
+        while budget > 0 {
             let (leaf, next) = self.0.leaf_and_next(hand);
             let start = leaf.find(hand).unwrap_or_else(|at| at);
             let window =
-                below(leaf.records.len().min(start.saturating_add(*budget))) & !below(start);
+                below(leaf.records.len().min(start.saturating_add(budget))) & !below(start);
             let marked = leaf.low | leaf.high;
             let candidates = window & !marked;
             let passed = window & below(candidates.trailing_zeros() as usize);
@@ -173,19 +161,24 @@ impl OrderQueue {
             if marked & passed != 0 {
                 self.0.leaf_mut(hand).count_down(passed);
             }
-            if victim.is_some() {
-                return victim;
+            if let Some(record) = victim {
+                return Some((record.order(), record));
             }
             let passed = passed.count_ones() as usize;
-            *budget -= passed;
+            budget -= passed;
             // If the budget ended within this leaf, the hand stays here and the loop ends.
             let leaf = self.0.leaf(hand);
             hand = match (start + passed).checked_sub(leaf.records.len()) {
-                Some(_) => next?,
+                Some(_) => next.unwrap_or(0),
                 None => leaf.order(start + passed),
             };
         }
-        self.onwards(hand).next().cloned()
+        let onwards = Range::new(
+            self.0.seek(hand, |leaf| leaf.find(hand).unwrap_or_else(|at| at)),
+            self.0.end(true),
+        );
+        let (leaf, at) = onwards.chain(self.0.iter()).next()?;
+        Some((leaf.order(at), leaf.records[at].clone()))
     }
 
     #[cfg(test)]
