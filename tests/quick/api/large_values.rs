@@ -287,8 +287,8 @@ async fn a_batch_in_a_session_takes_an_element_of_1_mib() {
 
 #[tokio::test]
 async fn a_pipeline_refuses_only_the_value_beyond_the_limit() {
-    let server = Node::start().await;
-    let writes = [1, 1, 2 * MIB, 1, 2 * MIB, 1].map(|bytes| set("key", bytes));
+    let server = Node::smallest().await;
+    let writes = [1, 1, 3 * MIB, 1, 3 * MIB, 1].map(|bytes| set("key", bytes));
     let requests = (1..).zip(writes).map(|(id, write)| pb::PipelineRequest {
         id,
         operation: Some(pipeline_request::Operation::Set(write)),

@@ -174,7 +174,7 @@ async fn keyspaces_are_bounded() {
 /// The node refuses them by their prefix, while the rest is on its way.
 #[tokio::test]
 async fn thousands_of_refused_requests_leave_their_connection_open() {
-    let server = Node::start().await;
+    let server = Node::smallest().await;
     let too_long = set("k".into(), bytes(fixed(&server).await["request_bytes"]));
     let client = server.cache_client();
     let refused = stream::repeat(too_long).take(3000).map(|request| {

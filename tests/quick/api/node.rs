@@ -59,6 +59,11 @@ impl Node {
         Self::serve(Options::default(), None).await
     }
 
+    /// Starts a node with the lowest memory limit, which allows values of 2 MiB.
+    pub async fn smallest() -> Self {
+        Self::serve(Options::default(), Some(128 << 20)).await
+    }
+
     pub async fn start_with(limits: Limits) -> Self {
         Self::serve(Options { limits, ..Options::default() }, None).await
     }

@@ -564,7 +564,7 @@ async fn a_stream_waits_for_its_own_answers_when_the_node_is_full() {
 
 #[tokio::test]
 async fn a_message_that_is_too_long_ends_the_stream_with_a_clear_error() {
-    let server = Node::start().await;
+    let server = Node::smallest().await;
     let long = "v".repeat(5 << 20);
     let mut answers = open(&server, stream::iter(numbered([set("a", "1"), set("b", &long)]))).await;
     assert_eq!(answers.message().await.unwrap().unwrap().id, 1);

@@ -109,7 +109,7 @@ fn parse(line: &str) -> Option<(usize, &str)> {
 /// Runs a script: `> ` begins a request and `N> ` one of another client. The lines after it are the
 /// reply, with `\\` for an empty one. `pass MS` advances the clock, and `#` begins a comment.
 async fn run(name: &str, script: &str) {
-    let server = Node::start().await;
+    let server = Node::smallest().await;
     let create = Operation::CreateKeyspace { name: "3".into(), cap: 0, policy: Policy::AllKeys };
     server.write(Command::new(create)).await;
     let mut clients = vec![Client::new(&server).await, Client::new(&server).await];
@@ -245,7 +245,7 @@ async fn a_scan_of_elements_has_small_cursors_and_finds_all_that_stay() {
 
 #[tokio::test]
 async fn a_command_that_fails_midway_changes_nothing() {
-    let server = Node::start().await;
+    let server = Node::smallest().await;
     let mut client = Client::new(&server).await;
     let streams: Vec<String> = (0..40).map(|number| format!("s{number}")).collect();
     for stream in &streams {

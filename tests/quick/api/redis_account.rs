@@ -201,7 +201,7 @@ async fn a_large_write_is_accepted_while_others_stall() {
 
 #[tokio::test]
 async fn a_command_that_is_too_large_aborts_its_transaction() {
-    let server = Node::start().await;
+    let server = Node::smallest().await;
     let mut client = connect(&server).await;
     let too_large = command(&["SET", "b", &"v".repeat(6 << 20)]);
     for (request, expected) in [

@@ -221,9 +221,10 @@ async fn a_refused_command_does_not_fail_others() {
     server.stop().await;
 }
 
+/// The limit of a cluster that accepts no large values yet.
 #[tokio::test]
 async fn a_transaction_has_up_to_ten_thousand_steps() {
-    let server = Node::start().await;
+    let server = Server::start().await;
     let most = MAX_TXN_OPERATIONS;
     let sets = |count: usize| -> String {
         (0..count).map(|i| command(&["SETEX", &format!("key{i}"), "100", "v"])).collect()

@@ -76,7 +76,8 @@ async fn each_connection_writes_in_a_session_that_a_signal_closes() {
     .await;
     kill_process(Pid::from_child(&bench), Signal::INT).unwrap();
     let output = tokio::task::spawn_blocking(|| bench.wait_with_output().unwrap()).await.unwrap();
-    assert!(said(&output).contains("exactly-once writes"), "{}", said(&output));
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("exactly-once writes"), "{report}");
     assert_nothing_is_left(&cluster).await;
 }
 
