@@ -48,11 +48,11 @@ pub use machine::{Machine, cgroup, hostname};
 pub use settings::{Given, MIN_HISTORY_BYTES, Settings};
 pub use units::{ByteSize, TimeSpan};
 
-/// With less, a node under load is killed before it holds any useful data: see
-/// `accounts`.
+/// The lowest memory limit. With less, a node under load is killed before it holds any useful data:
+/// see `admission::accounts`.
 const MIN_MEMORY_LIMIT_BYTES: u64 = 128 << 20;
 
-/// Who may connect without TLS although the node has keys.
+/// Who may connect without TLS although the node has credentials.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Plaintext {
     /// Nobody.
@@ -60,7 +60,8 @@ pub enum Plaintext {
     None,
     /// Clients, which still need a token.
     Clients,
-    /// Clients and other nodes, both without a token, as long as a cluster without keys gets them.
+    /// Clients and other nodes, both without a token. Only for the time in which credentials are
+    /// added to a running cluster.
     All,
 }
 
@@ -82,7 +83,7 @@ impl FromStr for Plaintext {
 /// The validated settings of `larder serve`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServeConfig {
-    /// All settings as given. Those that need more than a check have a field here, too.
+    /// All settings as given. Those that are parsed or completed also have a field here.
     pub settings: Settings,
     /// This node's name. `discovery` has its address.
     pub name: String,
@@ -96,7 +97,7 @@ pub struct ServeConfig {
     pub shards: BTreeMap<u32, Vec<String>>,
     /// The keyspaces that the leader of shard 0 creates.
     pub keyspaces: Vec<DeclaredKeyspace>,
-    /// Those that it spreads.
+    /// The keyspaces that the leader of shard 0 spreads.
     pub spread_keyspaces: Vec<DeclaredSpread>,
     /// The data directory.
     pub data_dir: PathBuf,
@@ -110,8 +111,8 @@ pub struct ServeConfig {
     pub http_addr: SocketAddr,
     /// The address on which to listen for Redis clients; `None` for none.
     pub redis_addr: Option<SocketAddr>,
-    /// Whether the node runs without Redis clients if that address is taken. So it is for the
-    /// default address: a port that nobody asked for must not stop a node.
+    /// Whether the node runs without Redis clients if `redis_addr` is taken. True for the default
+    /// address: a port that nobody asked for must not stop a node.
     pub redis_is_optional: bool,
     /// The address on which to listen for clients of Redis Cluster; `None` for none.
     pub redis_cluster_addr: Option<SocketAddr>,
@@ -121,7 +122,7 @@ pub struct ServeConfig {
     pub keys_secret: Option<ObjectName>,
     /// The name in certificates that this node makes.
     pub tls_name: String,
-    /// Who may connect without TLS although there are keys.
+    /// Who may connect without TLS although the node has credentials.
     pub plaintext: Plaintext,
     /// The format of log lines.
     pub log_format: LogFormat,
@@ -194,7 +195,8 @@ impl ServeConfig {
             .ok()
     }
 
-    /// How many shards should have data. `None` if the scale file cannot be read, which blocks.
+    /// How many shards should have data. May read the scale file, which blocks; `None` if that
+    /// fails.
     pub fn active_shards(&self) -> Option<u32> {
         let listed = shards::count(&self.shards);
         let wanted = match (self.settings.active_shards, &self.settings.scale_file) {
@@ -322,7 +324,8 @@ impl ServeConfig {
         self.check_keys()
     }
 
-    /// Refuses to open a port to others without keys, unless that is wanted.
+    /// Checks the settings for credentials. Without credentials, the ports for clients and peers
+    /// must listen on a loopback address, unless `insecure` is set.
     fn check_keys(&self) -> Result<()> {
         let Settings { access_file, keys_dir, keys_secret, insecure, .. } = &self.settings;
         if access_file.is_some() && keys_dir.is_none() {
@@ -355,6 +358,7 @@ impl ServeConfig {
         Ok(())
     }
 
+    /// Checks that no two ports have the same address.
     fn check_ports(&self) -> Result<()> {
         let mut ports = vec![
             ("client_addr", self.client_addr),

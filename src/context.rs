@@ -18,10 +18,11 @@ pub struct Ctx {
     pub from: Option<SocketAddr>,
     /// False for a gRPC client that may refuse a response with a large value.
     pub takes_large_values: bool,
-    /// Whether the write returns elements that were stored, and so are no new values.
+    /// Whether the write puts back elements that a blocking pop has taken. They were stored before,
+    /// so the cluster's current value limit does not apply.
     pub puts_back: bool,
-    /// Set if the write must not overtake earlier such writes of this node on its way to the
-    /// leader: about the most bytes of its answer.
+    /// Set if the write must not overtake this node's earlier in-order writes on its way to the
+    /// leader. The number estimates the most bytes of its answer.
     pub in_order: Option<u32>,
 }
 
@@ -53,24 +54,25 @@ impl Default for Ctx {
     }
 }
 
-/// The number of a role that a client has proved, by one token, certificate or service account. It
-/// has the role's present rights, and none once the proof is gone.
+/// Identifies a role together with the proof by which a client has authenticated: one token,
+/// certificate or service account. It has the role's present permissions, and none once the proof
+/// is gone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct RoleId(pub(crate) u64);
 
 impl RoleId {
     /// This node itself.
     pub const NODE: Self = Self(0);
-    /// Nobody that the node knows.
+    /// An unauthenticated client.
     pub const STRANGER: Self = Self(u64::MAX);
 
-    /// A number that differs for all of them.
+    /// The id as a number.
     pub fn number(self) -> u64 {
         self.0
     }
 }
 
-/// A role at an address.
+/// One client, as limits count it: a role at an IP address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Owner {
     pub(crate) role: RoleId,
@@ -81,7 +83,7 @@ impl Owner {
     /// The owner of what a request opens; `None` for this node itself.
     pub(crate) fn of(ctx: Ctx) -> Option<Self> {
         let address = match ctx.from?.ip().to_canonical() {
-            // One client usually has all of these addresses.
+            // One client usually has a whole /64 network.
             IpAddr::V6(address) => {
                 let network = address.to_bits() >> 64 << 64;
                 IpAddr::V6(Ipv6Addr::from_bits(network))

@@ -55,7 +55,8 @@ use crate::{
 
 /// How often [`Server::ready`] polls the readiness checks.
 const READY_POLL: Duration = Duration::from_millis(20);
-/// On a small disk, the history takes at most one part in this many.
+/// The event history takes at most the disk's size divided by this, unless that is below its
+/// minimum size.
 const HISTORY_SHARE: u64 = 32;
 /// How long a shutdown waits for requests in flight.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -165,14 +166,17 @@ pub enum StopReason {
 pub struct Server {
     view: Arc<NodeView>,
     cache: Arc<Routed>,
+    /// Serves the peer port, and has the Raft node once that runs.
     host: Arc<PeerHost>,
     history: History,
     log: Log,
     /// Runs bootstrap, Raft and maintenance.
     joining: JoinHandle<()>,
+    /// The peer port, the HTTP port, and the background tasks that need no Raft node.
     serving: JoinSet<()>,
     serving_clients: JoinHandle<Result<()>>,
     stop_clients: watch::Sender<bool>,
+    /// Set when `joining` ends on its own.
     ended: watch::Receiver<Option<StopReason>>,
     /// Runs `joining` and the port for other nodes.
     _raft: OwnThread,
@@ -180,6 +184,7 @@ pub struct Server {
     _probes: OwnThread,
 }
 
+/// A future that completes once `signal` is true.
 fn stopped(signal: &watch::Sender<bool>) -> impl Future<Output = ()> + Send + use<> {
     let mut signal = signal.subscribe();
     async move {
@@ -199,9 +204,11 @@ struct Opened {
     seeds: Vec<String>,
     log: Log,
     snapshots: Snapshots,
+    /// The record of the replicated clock from the last run, if any.
     clock: Option<ClockRecord>,
 }
 
+/// Opens the data directory. Blocks. A failure after the identity is recorded in the history.
 fn open(config: &ServeConfig, metrics: &Arc<Metrics>, clock: Arc<dyn Clock>) -> Result<Opened> {
     let dir: &Path = &config.data_dir;
     let open = if config.settings.ephemeral {
@@ -272,6 +279,8 @@ fn open_history(
     history
 }
 
+/// Opens the log and the snapshots. First gives the node a new identity if it has left its cluster,
+/// or changes between read replica and voter before it has any data.
 fn open_data(
     config: &ServeConfig,
     metrics: &Arc<Metrics>,
@@ -331,7 +340,8 @@ fn open_data(
     Ok(Opened { identity, history, seeds, log, snapshots, clock })
 }
 
-/// The bootstrap record of this machine. A node that empties its data directory needs none.
+/// The file outside the data directory that records the cluster that this host has joined. An
+/// ephemeral node has none.
 fn record_file(config: &ServeConfig) -> RecordFile {
     let Settings { ephemeral, bootstrap_record, .. } = &config.settings;
     RecordFile(bootstrap_record.clone().filter(|_| !ephemeral))
@@ -351,7 +361,7 @@ fn local_node(config: &ServeConfig, identity: &store::Identity, seeds: Vec<Strin
 }
 
 impl Server {
-    /// Opens the data directory and serves the ports. Then joins or founds the cluster in the
+    /// Opens the data directory and serves the ports. Then joins or bootstraps the cluster in the
     /// background.
     ///
     /// # Errors
@@ -366,7 +376,8 @@ impl Server {
         config.client_addr = listeners.client.local_addr().unwrap_or(config.client_addr);
         let methods = api::grpc::request_methods();
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION"), methods));
-        // Before the data is opened: a wrong setting is no start in the history.
+        // Before the data directory is opened, so that the history records no start that fails
+        // because of a wrong security setting.
         let mut serving = JoinSet::new();
         let security = Security::open(&config, &metrics, &mut serving).await?;
         let for_open = (config.clone(), metrics.clone(), clock.clone());
@@ -411,6 +422,8 @@ impl Server {
             history.clone(),
             metrics.last_hour.clone(),
         );
+        // Why the cluster has no leader. The self-check writes it, and the readiness check reads
+        // it.
         let leaderless = watch::Sender::new(MissingVoters::default().sentence(0));
         // Holds one request, so a second one is refused.
         let (recoveries, recovery_asked) = mpsc::channel(1);
@@ -445,6 +458,7 @@ impl Server {
         );
 
         let stop_clients = watch::Sender::new(false);
+        // The client ports: gRPC, Redis, and perhaps Redis Cluster.
         let ports = 2 + usize::from(listeners.redis_cluster.is_some());
         let connections = files::connections(&config, ports);
         let peer_options = PortOptions {
@@ -566,8 +580,9 @@ impl Server {
         }
     }
 
-    /// Ends the node as `kill -9` would, but for the process: its connections close at once, no
-    /// other node is told, and its history has no end. It can start again from its directory.
+    /// Ends the node as `kill -9` would, but leaves the process running: the node's connections
+    /// close at once, no other node is told, and its history records no stop. The node can start
+    /// again from its directory.
     ///
     /// # Errors
     /// If the last sync fails.
@@ -584,7 +599,8 @@ impl Server {
         stopped
     }
 
-    /// Stops the node, in the order above. Acknowledged writes are on disk in any case.
+    /// Stops the node, in the order at the head of this file. Acknowledged writes are on disk in
+    /// any case.
     ///
     /// Set `transfer_leader` if only this node stops. If all nodes stop at once, no other node can
     /// lead.

@@ -1,4 +1,5 @@
-//! The table of all accounts of a node's memory. Their owners take their sizes from here.
+//! The table of all *accounts*: each is one use of a node's memory, with a size that usually
+//! depends on the memory limit. The code that enforces an account takes its size from here.
 //!
 //! The kernel kills a process that exceeds its limit. So each account is one of two kinds:
 //! - A [fixed share](Kind::Share) is subtracted from the limit. The state gets the remainder.
@@ -15,6 +16,7 @@ const MIB: usize = 1 << 20;
 /// The size of an account that only the free memory limits.
 const FREE: usize = usize::MAX;
 
+// Defines a constant for each line `NAME: kind, size;`, and `ALL`.
 macro_rules! accounts {
     ($($(#[$doc:meta])+ $name:ident: $kind:ident, $size:expr;)+) => {
         $($(#[$doc])+ pub const $name: Account = Account { kind: Kind::$kind, size: $size };)+
@@ -105,8 +107,9 @@ fn buffer(limit: u64) -> u64 {
     (limit / 64).clamp(mib(8), mib(64))
 }
 
-/// The memory without an owner: a sixteenth above 256 MiB, and twice as much above 4 GiB, where the
-/// buffers no longer grow. What snapshots retain grows with the data, like the allocator's tables.
+/// The memory that no share gets: 1/16 of the part of the limit above 256 MiB, plus another 1/16 of
+/// the part above 4 GiB, where the buffers no longer grow. The memory that snapshots retain grows
+/// with the data, like the allocator's tables.
 fn unowned(limit: u64) -> u64 {
     [mib(256), mib(4096)].iter().map(|from| limit.saturating_sub(*from) / 16).sum()
 }
@@ -120,6 +123,7 @@ pub enum Kind {
     Reserve,
 }
 
+/// How the size of an account is computed, in bytes.
 #[derive(Debug, Clone, Copy)]
 enum Size {
     Fixed(usize),
@@ -163,7 +167,7 @@ impl Account {
         }
     }
 
-    /// Its bytes if the account that it follows has so many.
+    /// The bytes of an account of the size `Beside`, if the account that it follows has `bytes`.
     ///
     /// # Panics
     /// If it follows no other account.

@@ -1,14 +1,15 @@
 //! Refuses large requests that would wait for too much of their deadline.
 //!
-//! Under overload, a queue grows until every request runs too late. So a request is judged by its
-//! size before it is read, from how fast the earlier ones of its address begin to run.
+//! Under overload, a queue grows until every request runs too late. So the wait of a new request is
+//! estimated before the request is read: the queued bytes of its IP address, divided by the rate at
+//! which that address's requests have recently begun to run.
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// So many requests are accepted in any case.
+/// With fewer requests in the backlog, none is refused.
 const FEW_REQUESTS: usize = 256;
 /// The throughput is measured over this time, and up to twice as much.
 const WINDOW: Duration = Duration::from_millis(500);
@@ -23,18 +24,22 @@ struct Requests {
     by_address: HashMap<IpAddr, Part>,
 }
 
+/// The backlog of one IP address.
 #[derive(Debug)]
 struct Part {
+    /// The bytes of its requests that have not begun to run.
     bytes: usize,
-    /// The bytes that have begun to run, and since when.
+    /// The bytes that have begun to run since `since`.
     run_bytes: f64,
     since: Instant,
 }
 
 impl Part {
+    /// Whether the queued bytes need more than `time` at the measured rate.
     fn is_longer_than(&self, time: Duration) -> bool {
         let elapsed = self.since.elapsed();
-        // The requests of a burst arrive side by side, so none runs at first.
+        // Do not judge too early: the requests of a burst arrive side by side, so none runs at
+        // first.
         elapsed >= WINDOW.min(time)
             && self.bytes as f64 > self.run_bytes * time.div_duration_f64(elapsed)
     }
@@ -42,6 +47,7 @@ impl Part {
     fn record_run(&mut self, bytes: usize) {
         self.run_bytes += bytes as f64;
         let elapsed = self.since.elapsed();
+        // Shorten the measurement to one window, at the same rate.
         if elapsed > 2 * WINDOW {
             self.run_bytes *= WINDOW.div_duration_f64(elapsed);
             self.since += elapsed - WINDOW;
@@ -50,7 +56,7 @@ impl Part {
 }
 
 impl Backlog {
-    /// Whether another request of this address would probably take longer until it runs.
+    /// Whether another request of this address would probably wait longer than `time` to run.
     pub fn is_longer_than(&self, time: Duration, address: IpAddr) -> bool {
         let all = self.0.lock();
         all.count >= FEW_REQUESTS

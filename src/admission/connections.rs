@@ -1,4 +1,5 @@
-//! The open connections of a port, and which of them ends when others need its resources.
+//! The open connections of a port and their state, from which the submodules decide which
+//! connections end when others need their resources.
 //!
 //! # Purpose
 //! A client may connect and say nothing, or ask and never read the answers. Neither is an error:
@@ -7,11 +8,20 @@
 //!
 //! | module | what it decides |
 //! |---|---|
-//! | [`places`] | who stays on a port that is at its limit |
-//! | [`budget`] | who may borrow free memory |
-//! | [`stalls`] | who gives way to a client that waits for memory |
-//! | [`pressure`] | who gives way when the node nears its memory limit |
-//! | [`grown`] | who ends then, because its buffers cannot shrink |
+//! | [`places`] | which connections stay on a port that is at its limit |
+//! | [`files`], [`footprint`] | how open files and memory lower that limit |
+//! | [`budget`] | which connections may borrow free memory |
+//! | [`stalls`] | which are closed for a client that waits for memory |
+//! | [`pressure`] | which are closed when the node nears its memory limit |
+//! | [`grown`] | which end then, because their buffers cannot shrink |
+//! | [`isolation`] | which end because the node has no quorum |
+//!
+//! # Terms
+//! - A connection that *ends* finishes its requests in progress. One that is *cut off* closes at
+//!   once.
+//! - A *turn* is the time in which the node waits for a client to read a reply or finish a request.
+//! - An *activity number* is a logical time: a counter that rises whenever any client is active.
+//! - A *link* is a connection from a node of another shard.
 
 mod budget;
 mod files;
@@ -61,7 +71,7 @@ use crate::memory::{Level, SocketCharge};
 
 /// A connection ends after this many wrong tokens.
 const MAX_WRONG_TOKENS: usize = 10;
-/// The time between two looks at all connections.
+/// The time between two periodic checks of all connections (*looks*).
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Ports whose clients share the node's memory.
@@ -71,9 +81,10 @@ pub struct PortGroup(Arc<GroupState>);
 #[derive(Debug, Default)]
 struct GroupState {
     ports: Mutex<Vec<Weak<Connections>>>,
-    /// How often any client has sent or read something so far.
+    /// The next activity number.
     activities: AtomicU64,
     looks: Mutex<Looks>,
+    /// Limits the log lines about closed connections.
     closings: LogRate,
     /// The coarse clock of [`isolation`].
     intervals: AtomicU64,
@@ -83,12 +94,13 @@ struct GroupState {
     widened: AtomicUsize,
     /// Sent at each measurement of the memory.
     level: watch::Sender<Level>,
-    /// Notified at each measurement that finds nothing to lend.
+    /// Notified at each measurement that finds no memory to lend.
     spent: Notify,
 }
 
 /// The open connections of one port.
 pub(crate) struct Connections {
+    /// The configured limit on connections.
     limit: usize,
     /// `None` if the port is not for clients.
     footprint: Option<Footprint>,
@@ -98,21 +110,24 @@ pub(crate) struct Connections {
     turns: AtomicUsize,
     /// The number of open connections that were asked to end.
     ending: AtomicUsize,
-    /// The number of those that have [`grown`].
+    /// The number of open connections whose buffers have [`grown`].
     grown: AtomicUsize,
     /// Cancelled when the port closes.
     closing: CancellationToken,
 }
 
+/// The state of a port under its lock.
 #[derive(Default)]
 struct Open {
+    /// The id of the next connection.
     next: u64,
     connections: HashMap<u64, Arc<Connection>>,
     clients: HashMap<IpAddr, Arc<Client>>,
-    /// Those without a place. Some may have got one, or have ended.
+    /// The connections beyond the port's limit. Some may have been admitted since, or have ended.
     surplus: Vec<Arc<Connection>>,
-    /// Those that end next for new ones, and those that are cut off next.
+    /// The candidates to end for a new connection.
     next_to_end: Chosen,
+    /// The candidates to cut off, among the connections that are slow to end.
     next_to_cut: Chosen,
 }
 
@@ -120,6 +135,7 @@ struct Open {
 #[derive(Default)]
 struct Client {
     connections: AtomicUsize,
+    /// The address's requests in flight: see [`AddressPlace`].
     places: AtomicUsize,
 }
 
@@ -130,6 +146,7 @@ pub struct Connection {
     address: SocketAddr,
     client: Arc<Client>,
     uses_tls: AtomicBool,
+    /// Whether the client has the certificate of a node.
     is_of_node: AtomicBool,
     /// The names in the client's certificate.
     names: OnceLock<Vec<String>>,
@@ -152,30 +169,37 @@ pub struct Connection {
     wrong_tokens: AtomicUsize,
     /// Requests in progress.
     requests: AtomicUsize,
-    /// When the client last sent or read something, as a number in the order of all activities.
+    /// The activity number at which the client last sent or read something.
     last_activity: AtomicU64,
-    /// When its socket last made progress, and when each [`ClientsTurn`] began, as such numbers.
+    /// The activity number at which the socket last moved enough bytes to count as progress.
     last_progress: AtomicU64,
+    /// The activity number at which each open [`ClientsTurn`] began.
     turns: Mutex<BTreeSet<u64>>,
     /// The bytes that its socket has moved.
     transferred: AtomicUsize,
+    /// The number of its [`HeldRequest`]s.
     held_requests: AtomicUsize,
+    /// The number of its [`HeldReply`]s.
     held_replies: AtomicUsize,
-    /// Its turns that are for the rest of a request.
+    /// How many of its turns wait for the rest of a request. The others wait for a read.
     unfinished: AtomicUsize,
     /// The bytes of its loans.
     borrowed: AtomicUsize,
+    /// Whether it has a loan that outlasts its requests.
     keeps_loan: AtomicBool,
+    /// Whether its HTTP/2 buffers have grown.
     is_grown: AtomicBool,
+    /// Whether it was asked to end to free those buffers.
     is_retired: AtomicBool,
+    /// Whether its small receive queue was enlarged.
     is_widened: AtomicBool,
     needs: isolation::Needs,
-    /// Set while its send queue is full.
+    /// The memory that its send queue is charged with. Set while that queue is full.
     backlog: Mutex<Option<SocketCharge>>,
 }
 
 impl GroupState {
-    /// The number of the next activity.
+    /// Takes the next activity number.
     fn next(&self) -> u64 {
         self.activities.fetch_add(1, Relaxed)
     }
@@ -184,7 +208,7 @@ impl GroupState {
         self.ports.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// The chosen connections of all ports, unless they are cut off already.
+    /// The connections of all ports for which `choose` is true, unless they are cut off already.
     fn connections(&self, choose: impl Fn(&Connection) -> bool) -> Vec<Arc<Connection>> {
         let mut chosen = Vec::new();
         for port in self.ports() {
@@ -331,7 +355,8 @@ impl Connection {
     pub fn count_wrong_token(&self) {
         if self.wrong_tokens.fetch_add(1, Relaxed) + 1 >= MAX_WRONG_TOKENS {
             let why = "its client has sent ten wrong tokens";
-            // These are ending already, and would have minutes for more.
+            // Such a connection is ending already, with a long timeout that would allow more
+            // guesses.
             if self.is_retired() || self.is_sent_away() {
                 self.cut_off(why);
             }
@@ -352,14 +377,15 @@ impl Connection {
         self.is_ending.load(Relaxed)
     }
 
-    /// Takes a place for the client's address, which gets at most `limit` on all its connections.
+    /// Counts a request in flight for the client's address. `None` if all connections of that
+    /// address together already have `limit`.
     pub fn take_place(self: &Arc<Self>, limit: usize) -> Option<AddressPlace> {
         let taken = self.client.places.fetch_add(1, Relaxed);
         let place = AddressPlace { connection: Arc::clone(self) };
         (taken < limit).then_some(place)
     }
 
-    /// Takes a place for a call that stays open, of which the connection gets at most `limit`.
+    /// Counts a call that stays open. `None` if the connection already has `limit`.
     pub fn take_stream(self: &Arc<Self>, limit: usize) -> Option<StreamPlace> {
         let (taken, place) = (self.streams.fetch_add(1, Relaxed), StreamPlace(Arc::clone(self)));
         (taken < limit).then_some(place)
@@ -394,10 +420,10 @@ impl Connection {
     /// whose replies wait: they may retain values that writes have replaced.
     pub async fn give_way(&self) -> std::convert::Infallible {
         if !self.is_link() {
-            // Until then, a waiter needs no timer.
+            // While the node has memory to lend, a waiter needs no timer.
             self.port.group.spent.notified().await;
             crate::memory::exhaustion().await;
-            // Clients that only wait for the node go last.
+            // A client that only waits for the node stays until memory is critical.
             while self.turns.lock().is_empty()
                 && !self.has_backlog()
                 && crate::memory::has_room_for(0)
@@ -438,7 +464,7 @@ impl Connection {
         self.ending.cancelled()
     }
 
-    /// Returns when the connection must end without a word.
+    /// Returns when the connection must close at once.
     pub(crate) async fn cut(&self) {
         self.cut.cancelled().await;
     }
@@ -453,7 +479,7 @@ impl Connection {
         self.port.closing.cancelled().await;
     }
 
-    /// Removes the connection from its port. Its socket is closed.
+    /// Removes the connection from its port, after its socket was closed.
     pub(crate) fn closed(&self) {
         let mut open = self.port.lock();
         open.connections.remove(&self.id);
@@ -463,7 +489,7 @@ impl Connection {
         self.forget_growth();
         self.port.group.widened.fetch_sub(self.is_widened.swap(false, Relaxed).into(), Relaxed);
         *self.backlog.lock() = None;
-        // Nothing is left to cut, if it was chosen for that.
+        // Removes it from the candidates to cut off.
         self.cut.cancel();
         if self.client.connections.fetch_sub(1, Relaxed) == 1 {
             open.clients.remove(&self.address.ip());
@@ -497,7 +523,7 @@ impl Drop for InProgress {
     }
 }
 
-/// A place that a client's address has taken, until it is dropped.
+/// Counts a request in flight for the client's IP address, until it is dropped.
 pub struct AddressPlace {
     connection: Arc<Connection>,
 }
@@ -508,7 +534,7 @@ impl Drop for AddressPlace {
     }
 }
 
-/// One of a connection's calls that stay open.
+/// Counts one of a connection's calls that stay open, until it is dropped.
 pub struct StreamPlace(Arc<Connection>);
 
 impl Drop for StreamPlace {
@@ -517,6 +543,7 @@ impl Drop for StreamPlace {
     }
 }
 
+/// Data for the client, which counts as a turn until it is dropped.
 struct Unread {
     data: Bytes,
     _turn: ClientsTurn,

@@ -1,7 +1,8 @@
 //! Notices when the threads that serve clients are blocked.
 //!
-//! Probes have a thread of their own, so they get answers although clients get none. A task among
-//! those of the clients therefore shows that it still runs.
+//! Health probes have a thread of their own, so they get responses even when clients get none. A
+//! task on the clients' runtime therefore records the time at regular intervals, and the probes
+//! check its age.
 
 use std::{sync::Arc, time::Duration};
 

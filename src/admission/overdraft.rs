@@ -1,7 +1,8 @@
 //! Lets open transactions wait for memory without a deadlock.
 //!
 //! The size of a `MULTI` is unknown until its `EXEC`, so half-sent transactions can fill their
-//! account. Then one at a time may overdraw it, and the others wait.
+//! account (`client_bytes`), and none could finish. So one transaction at a time gets the
+//! *overdraft*, the permission to exceed the account, and the others wait.
 //!
 //! # Invariants
 //! - A transaction that waits here holds no memory of the `RequestBudget`, which `EXEC` needs.
@@ -30,25 +31,32 @@ use crate::observe::step;
 
 /// How often a transaction looks for memory that nobody announces, such as a loan.
 const POLL: Duration = Duration::from_millis(250);
-/// A wait ends once so many clients have lost their connections with the overdraft. More stalled
-/// clients are probably ahead in the queue.
+/// A wait fails once this many overdrafts have been abandoned during it. More stalled clients are
+/// probably ahead in the queue.
 const MAX_ABANDONED: usize = 3;
-/// So many bytes of a transaction count as one message, for which a client has limited time.
+/// A client has limited time for one turn: a wait of the node for its data. Each time its
+/// transaction has grown by this many bytes, a new turn begins.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// The open transactions that wait for memory.
 #[derive(Debug)]
 pub(super) struct OverdraftQueue {
+    /// The one overdraft.
     permit: Arc<Semaphore>,
+    /// Signals that the account may have free memory again.
     freed: Notify,
     waiting: AtomicUsize,
+    /// How many overdrafts have ended with an unfinished transaction, because their clients
+    /// disconnected or were closed.
     abandoned: Arc<AtomicUsize>,
 }
 
 /// How a wait has ended.
 pub(super) enum Grant {
+    /// The transaction has grown without the overdraft.
     Fits,
     Overdraft(Box<Overdraft>),
+    /// The wait took too long, or too many clients wait or stall.
     Refusal,
 }
 
@@ -78,6 +86,7 @@ impl OverdraftQueue {
         let mut close_stalled = pin!(connection.make_room(Shortage::Requests(None)));
         while self.abandoned.load(Relaxed) < most_abandoned && begun.elapsed() < REQUEST_PATIENCE {
             if try_grow() {
+                // The next waiter may fit too.
                 self.wake();
                 return Grant::Fits;
             }

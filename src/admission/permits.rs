@@ -1,7 +1,8 @@
 //! Limits on concurrent work, and the permits that enforce them.
 //!
-//! Every request counts. Bytes count only for large requests and answers, because the number of
-//! requests already bounds the small ones.
+//! Every request counts. Bytes count only for large requests and replies, because the number of
+//! requests already bounds the small ones. [`Admission`] has a counter for each limit on numbers,
+//! and owns the budgets of memory.
 //!
 //! # The budget
 //! Clients share the node's free memory, as [`Loan`]s. So that none can starve another on a full
@@ -49,16 +50,16 @@ use crate::{
     observe::{Limit, Metrics, step},
 };
 
-/// Requests and answers below this size take no permit for their bytes.
+/// Requests and replies below this size take no permit for their bytes.
 pub(crate) const SMALL_BYTES: usize = 16 * 1024;
 /// The most that a small request takes with its copies, if another shard runs it.
 const RUNNING_BYTES: u64 = 4 * SMALL_BYTES as u64;
-/// Permits for bytes grow in steps of this many.
+/// The bytes that a client keeps are rounded up to a multiple of this.
 const UNIT: usize = 1024;
 /// Requests with fewer operations do not wait for larger ones.
 const FEW_OPERATIONS: usize = 64;
-/// The most operations in progress, of larger requests. Applying them takes some 20 ms, and others
-/// may have to wait that long.
+/// The most operations in progress, counting only requests with many operations. Applying them
+/// takes some 20 ms, and other requests may have to wait that long.
 pub const MAX_OPERATIONS: usize = 8 * 1024;
 /// The most streams of events. Each polls every member twice a second.
 pub const EVENT_STREAMS: usize = 16;
@@ -140,10 +141,14 @@ impl Limits {
 #[derive(Debug)]
 pub struct Admission {
     metrics: Arc<Metrics>,
+    /// The requests in flight.
     requests: Counter,
+    /// The bytes that clients keep: see [`Kept`].
     clients: Counter,
     transactions: OverdraftQueue,
+    /// A permit for each operation of the large batches and transactions in progress.
     operations: Arc<Semaphore>,
+    /// Lets the requests with the most keys run one at a time: see [`Self::turn_for_keys`].
     many_keys: Arc<tokio::sync::Mutex<()>>,
     scans: Counter,
     pipelines: Counter,
@@ -152,12 +157,12 @@ pub struct Admission {
     watches: Counter,
     /// For large requests.
     pub request_bytes: RequestBudget,
-    /// Those of them that have a deadline, until they run.
+    /// The large requests that have a deadline, until they run.
     pub backlog: Backlog,
     /// For responses that clients have not read.
     pub responses: ResponseBudget,
-    /// The same for the streams of other shards. With one budget for both, two nodes that relay
-    /// each other's streams could deadlock.
+    /// For unread responses of streams from other shards. With one budget for both kinds of
+    /// responses, two nodes that relay each other's streams could deadlock.
     pub relayed: ResponseBudget,
     /// For messages that subscribers have not read.
     pub messages: Arc<SoftLimit>,
@@ -186,11 +191,12 @@ enum Full {
     Address,
 }
 
+/// The use of one limited resource, in total and by IP address.
 #[derive(Debug)]
 struct Counter {
     used: AtomicUsize,
     limit: usize,
-    /// What each address uses, of those things that few clients use at a time.
+    /// The use of each address. Only some permits count here: see `Admission::enter`.
     by_address: Mutex<HashMap<IpAddr, usize>>,
 }
 
@@ -199,6 +205,7 @@ impl Counter {
         Self { used: AtomicUsize::new(0), limit, by_address: Mutex::default() }
     }
 
+    /// Takes `amount` from the node's limit. False if it does not fit.
     fn enter(&self, amount: usize) -> bool {
         let before = self.used.fetch_add(amount, Ordering::Relaxed);
         // `before` can exceed the limit while other callers are refused. The subtraction cannot
@@ -219,11 +226,12 @@ impl Counter {
         self.limit - self.limit / 4
     }
 
-    /// `own` is what the caller already holds.
+    /// Takes `amount` from the share of an address. False if it does not fit. `own` is the amount
+    /// that the caller already holds.
     fn enter_from(&self, address: IpAddr, amount: usize, own: usize) -> bool {
         let mut all = self.by_address.lock();
         let before = all.get(&address).copied().unwrap_or(0);
-        // A single large request always fits.
+        // A caller may exceed the share if nobody else at its address holds any of it.
         let fits = before <= own || before + amount <= self.share();
         if fits {
             all.insert(address, before + amount);
@@ -276,10 +284,11 @@ impl Admission {
         })
     }
 
-    /// A place for the client's address, which gets at most three quarters of all requests in
-    /// flight.
+    /// Counts a request for the client's address, which gets at most three quarters of all requests
+    /// in flight.
     pub fn place(&self, connection: &Arc<Connection>) -> Result<AddressPlace> {
-        // An open watch keeps its place.
+        // An open watch counts as a request of its address, so a higher limit on watches raises
+        // this one.
         let places = self.requests.limit + self.watches.limit.saturating_sub(LEAST_WATCHES);
         let share = places - places / 4;
         connection.take_place(share).ok_or_else(|| {
@@ -291,8 +300,9 @@ impl Admission {
         })
     }
 
-    /// Whether a single request of this size needs memory. A small one does if the node could not
-    /// run one for each connection and call: its copies are made later, too late to be measured.
+    /// Whether a request of this size needs memory from the budget. A large one always does, and a
+    /// tiny one never. A small one does if memory is short, or could not hold one for each
+    /// connection and call: a request is copied later, too late for the measurement of free memory.
     pub fn counts_request(&self, bytes: usize, connection: &Connection) -> bool {
         let crowd = || connection.port_connections() + self.requests.used.load(Ordering::Relaxed);
         RequestBudget::is_needed(bytes)
@@ -309,20 +319,22 @@ impl Admission {
         counts.then_some(bytes.max(SMALL_BYTES))
     }
 
-    /// Whether a request of this size may arrive in borrowed memory, of which it has `loan`.
+    /// Whether a request of this size may arrive in borrowed memory. `loan` is its loan so far.
     pub fn may_arrive_on_loan(&self, bytes: usize, loan: &Option<Loan>) -> bool {
         bytes <= MEDIUM_BYTES || self.lends_to_write(bytes, loan)
     }
 
-    /// Whether the loan of a write that can wait instead may have this size. It must leave memory
-    /// for the copies of the write that runs, or these would make the node close the borrower.
+    /// Whether a write that could wait instead may grow its loan to `bytes`. Twice `client_bytes`
+    /// must remain to lend, for the copies of the write that runs. Otherwise these copies would
+    /// make the node close the borrower.
     fn lends_to_write(&self, bytes: usize, loan: &Option<Loan>) -> bool {
         let more = bytes.saturating_sub(Loan::bytes_of(loan));
         more == 0 || self.ports.can_lend(self.clients.limit.saturating_mul(2).saturating_add(more))
     }
 
-    /// Waits until a request that names so many keys may be planned. No budget counts the
-    /// operations of its keys, so such requests need free memory, and the largest take turns.
+    /// Waits until a request that names `keys` keys may be planned. No budget counts the operations
+    /// for its keys, so many keys need free memory. The largest requests also run one at a time,
+    /// while they hold the returned guard.
     ///
     /// # Errors
     /// `ResourceExhausted` if the turn or the memory does not come.
@@ -331,9 +343,10 @@ impl Admission {
         keys: usize,
         patience: Duration,
     ) -> Result<Option<OwnedMutexGuard<()>>> {
-        /// The budget of requests lets only a few smaller ones run at a time.
+        /// Requests with more keys run one at a time. The budget of requests already lets only a
+        /// few smaller ones run at once.
         const KEYS_OF_TURN: usize = 128 * 1024;
-        /// The operation, the request and the outcome of a key.
+        /// The memory for one key: its operation, its request and its outcome.
         const KEY_BYTES: usize = 600;
         let bytes = keys * KEY_BYTES;
         if bytes <= accounts::KEYS_OF_COMMAND.fixed() {
@@ -386,9 +399,9 @@ impl Admission {
         }
     }
 
-    /// Changes what a client keeps while it is connected to this many bytes. It borrows only what
-    /// the guaranteed part lacks, because a loan may cost it its connection. If there is no room,
-    /// `kept` stays as it was.
+    /// Resizes the memory that a client keeps while it is connected to `bytes`. It borrows only the
+    /// bytes that the guaranteed part lacks, because a loan may cost the client its connection.
+    /// After an error, `kept` is unchanged.
     pub fn keep(
         self: &Arc<Self>,
         kept: &mut Kept,
@@ -399,7 +412,8 @@ impl Admission {
             .map_err(|full| self.refuse_to_keep(full))
     }
 
-    /// The same for an open transaction. Returns false if it must [wait](Self::keep_transaction).
+    /// Like [`Self::keep`] for an open transaction. Returns false if the transaction must
+    /// [wait](Self::keep_transaction).
     pub fn try_keep_transaction(
         self: &Arc<Self>,
         kept: &mut Kept,
@@ -428,8 +442,9 @@ impl Admission {
                 Grant::Refusal => return Err(self.refuse_to_keep(Full::Node)),
             }
         }
-        // Earlier writes and snapshots free their memory soon. All other transactions wait behind
-        // this one, so it gets only the time of a write.
+        // With the overdraft, the transaction waits only for free memory, which earlier writes and
+        // snapshots release soon. All other transactions wait behind this one, so it gets only the
+        // time of a write.
         let _step = step("admission");
         let deadline = Instant::now() + Ctx::DEFAULT_TIMEOUT + transfer_time(bytes);
         let mut fits = self.try_keep_transaction(kept, bytes, connection);
@@ -446,6 +461,7 @@ impl Admission {
         self.refuse(full, |a| &a.clients, what, Limit::ClientBytes)
     }
 
+    /// Resizes `kept`: by its overdraft if it has one, otherwise by its permit and its loan.
     fn resize(
         self: &Arc<Self>,
         kept: &mut Kept,
@@ -469,6 +485,7 @@ impl Admission {
         Ok(())
     }
 
+    /// Covers `bytes` with the permit. If the permit cannot grow that far, borrows the difference.
     fn resize_within(
         self: &Arc<Self>,
         Kept { permit, loan, .. }: &mut Kept,
@@ -559,6 +576,8 @@ impl Admission {
         self.enter(counter, amount, None, 0).map_err(|full| self.refuse(full, counter, what, limit))
     }
 
+    /// Takes `amount` from a counter, and from the share of `address` if there is one. `own` is the
+    /// amount that the caller already holds.
     fn enter(
         self: &Arc<Self>,
         counter: fn(&Self) -> &Counter,
@@ -604,7 +623,8 @@ impl Admission {
     }
 }
 
-/// Memory for what a client keeps while it is connected. Few bytes need none.
+/// The memory that a client holds between requests: its queue of MULTI, watched keys and
+/// subscriptions. Less than 2 KiB needs no permit.
 #[derive(Default)]
 pub struct Kept {
     /// Boxed, so that an idle connection does not keep its size.

@@ -1,17 +1,19 @@
 //! Limits the memory of large requests that run, and of those that arrive without a loan.
 //!
-//! A request arrives in borrowed memory if there is any, so a slow client delays nobody. It never
-//! runs on a loan: a longer queue before the log would only make requests time out.
+//! A request arrives in borrowed free memory (a *loan*) if there is any, so a slow client delays
+//! nobody. It never runs on a loan: a longer queue before the log would only make requests time
+//! out.
 //!
-//! A request asks for its whole size, and waits in order: first for its address's share, then for
-//! the node's budget. Meanwhile the node does not read it. Smaller requests also wait for a
-//! reserve, which large ones cannot take. So a slow upload of a large value does not delay them.
+//! A request asks for its whole size, and waits in order: first for its IP address's *share* (three
+//! quarters of the budget), then for the node's budget. Meanwhile the node does not read it.
+//! Smaller requests may instead use a separate *reserve*, which large ones cannot take. So a slow
+//! upload of a large value does not delay them.
 //!
 //! # Invariants
-//! - One request can always finish. A request that outgrows its permit may exceed the budget, one
-//!   at a time. So requests that hold memory never wait for each other.
-//! - A waiting request closes only connections that stall. They hold the memory that it waits for,
-//!   unless it yields to replies.
+//! - One request can always finish. One request at a time that outgrows its permit may exceed the
+//!   budget (the *overdraft*). So requests that hold memory never wait for each other.
+//! - A waiting request closes only connections that stall. These hold the memory that it waits for,
+//!   or have unread replies while it yields to replies.
 
 use std::{
     collections::HashMap,
@@ -46,17 +48,21 @@ pub const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
 const WAITING_BYTES: usize = 64 * 1024;
 /// The largest request that may use the reserve: 1 MiB of values in a thousand operations.
 pub(super) const MEDIUM_BYTES: usize = 1536 * 1024;
-/// So many requests may wait in any case. More need free memory.
+/// This many requests may always wait. More need free memory for their buffers.
 const FEW_WAITING: usize = 256;
 
 /// The bytes that the large requests of all clients may take.
 #[derive(Debug)]
 pub struct RequestBudget {
     bytes: usize,
+    /// The node's budget, with a permit for each byte.
     free: Arc<Semaphore>,
+    /// The share of each address that holds or waits for memory.
     shares: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
-    /// Its parts, each with its largest request. Medium requests cannot take that of small ones.
+    /// The two pools of the reserve, for small and for medium requests, each with the size of its
+    /// largest request. Small requests may use both.
     reserve: [(Arc<Semaphore>, usize); 2],
+    /// The one overdraft.
     overdraft: Arc<Semaphore>,
     waiting: AtomicUsize,
     responses: ResponseBudget,
@@ -65,9 +71,9 @@ pub struct RequestBudget {
 
 /// Memory for a request, until it is dropped.
 pub struct RequestMemory {
-    /// Of the address's share, and of the node's budget.
+    /// The permits of the address's share, and of the node's budget.
     parts: [OwnedSemaphorePermit; 2],
-    /// Of the reserve, in their place.
+    /// The permit of the reserve, if the request uses that instead. `parts` are then empty.
     reserved: Option<OwnedSemaphorePermit>,
     overdraft: Option<OwnedSemaphorePermit>,
     _held: HeldRequest,
@@ -80,12 +86,12 @@ impl RequestMemory {
         self.overdraft.is_some() || permits.any(|permit| bytes <= permit.num_permits())
     }
 
-    /// Whether it is for a request that always needs memory.
+    /// Whether it covers a request of the size from which memory is always needed.
     pub fn is_large(&self) -> bool {
         self.covers(SMALL_BYTES)
     }
 
-    /// Gives back all beyond this size.
+    /// Gives back the overdraft, and all bytes beyond `bytes`.
     pub fn shrink(&mut self, bytes: usize) {
         self.overdraft = None;
         for part in self.parts.iter_mut().chain(&mut self.reserved) {
@@ -131,7 +137,8 @@ impl RequestBudget {
         self.waiting.load(Relaxed) > 0
     }
 
-    /// Whether less than half is in use. The rest is for clients that cannot do with less.
+    /// Whether less than half of the budget is in use. Optional uses stop there, and leave the rest
+    /// to requests that need it.
     pub fn has_spare(&self) -> bool {
         self.free.available_permits() > self.bytes / 2
     }
@@ -146,7 +153,7 @@ impl RequestBudget {
         !Self::is_needed(bytes) || self.try_reserve_any(memory, bytes, connection)
     }
 
-    /// The same, but a small request counts too.
+    /// Like [`Self::try_reserve`], but a small request takes memory too.
     pub fn try_reserve_any(
         &self,
         memory: &mut Option<RequestMemory>,
@@ -187,6 +194,7 @@ impl RequestBudget {
         self.reserve.iter().filter(move |(_, most)| bytes <= *most).map(|(part, _)| part.clone())
     }
 
+    /// The memory of a request that has a permit of the reserve.
     fn in_reserve(
         &self,
         reserved: OwnedSemaphorePermit,
@@ -199,7 +207,8 @@ impl RequestBudget {
     /// Waits until `memory` is enough for a request of this size.
     ///
     /// # Errors
-    /// `ResourceExhausted` after `patience`, or at once if there is no memory to wait with.
+    /// `ResourceExhausted` after `patience`, or at once if the buffers of the waiting requests
+    /// would make memory short.
     pub async fn reserve(
         &self,
         memory: &mut Option<RequestMemory>,
@@ -223,6 +232,8 @@ impl RequestBudget {
         ))
     }
 
+    /// Waits for the first of three sources: the share and the budget; the reserve, for a request
+    /// that holds no memory yet; or the overdraft, for a request that holds some.
     async fn grow(
         &self,
         memory: &mut Option<RequestMemory>,
@@ -260,12 +271,14 @@ impl RequestBudget {
         Some(())
     }
 
-    /// Replies that wait for memory retain the values that further writes would replace.
+    /// Whether new requests must wait for replies to drain. Replies that wait for memory retain the
+    /// values that further writes would replace.
     fn must_yield(&self) -> bool {
         self.responses.is_exhausted() && memory::is_short()
     }
 
-    /// The last of the unread replies has no other reply behind it that would close its client.
+    /// Waits while `must_yield`, and closes clients that do not read their replies. No reply may be
+    /// waiting that would close them.
     async fn yield_to_replies(&self, connection: &Connection) {
         let yielded = async {
             while self.must_yield() {
@@ -279,7 +292,8 @@ impl RequestBudget {
         }
     }
 
-    /// What a request lacks of its address's share, and of the budget. A larger one runs alone.
+    /// The semaphores of the address's share and of the budget, each with the permits that the
+    /// request lacks. A request that is larger than one of them takes all of it.
     fn missing(
         &self,
         memory: Option<&RequestMemory>,
@@ -302,7 +316,8 @@ impl RequestBudget {
     }
 }
 
-/// Waits for permits, which the clients of an address or of all addresses hold.
+/// Waits for permits, and meanwhile closes stalled clients that hold memory of requests: those of
+/// the address `holders`, or of any address.
 async fn acquire(
     semaphore: Arc<Semaphore>,
     permits: u32,
@@ -320,7 +335,8 @@ async fn acquire(
 pub(super) struct Waiting<'a>(&'a AtomicUsize);
 
 impl<'a> Waiting<'a> {
-    /// `None` if the buffers of so many requests of this size would make memory short.
+    /// Joins the waiters in `count`. `None` if their buffers would make memory short, assuming that
+    /// each request has `bytes`.
     pub(super) fn join(count: &'a AtomicUsize, bytes: usize) -> Option<Self> {
         let (ahead, waiting) = (count.fetch_add(1, Relaxed), Self(count));
         let buffered = ahead * bytes.min(WAITING_BYTES);

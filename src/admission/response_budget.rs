@@ -1,11 +1,12 @@
 //! Limits the memory of responses that clients have not read.
 //!
 //! Large responses count, and small ones of gRPC that pile up (`Admission::counted_reply_bytes`). A
-//! client's response borrows free memory. If there is none, it takes from the guaranteed part, and
-//! waits if that is full. If it waits for long, a client that does not read loses its connection.
+//! client's response first tries to borrow free memory (a *loan*). Otherwise it takes from this
+//! budget, the *guaranteed part*, and waits if that is full. During a long wait, the node closes a
+//! client that does not read.
 //!
 //! Responses wait in their order, so one that needs the whole budget makes all later ones wait.
-//! Small responses therefore have a reserve besides the budget.
+//! Responses of up to 1.25 MiB therefore have a *reserve* besides the budget.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,7 +28,9 @@ pub(crate) const SMALL_RESPONSE_BYTES: usize = 1280 * 1024;
 /// The bytes that are guaranteed to the unread responses of all clients.
 #[derive(Debug, Clone)]
 pub struct ResponseBudget {
+    /// The guaranteed part, with a permit for each `UNIT`.
     free: Arc<Semaphore>,
+    /// The size of the guaranteed part.
     units: usize,
     reserve: Arc<Semaphore>,
     /// The most units of a response that may use the reserve.
@@ -53,7 +56,7 @@ impl ResponseBudget {
         bytes.div_ceil(UNIT) <= self.small_units
     }
 
-    /// Whether half of the budget would stay free without this many bytes.
+    /// Whether half of the budget would stay free after taking `bytes`.
     pub(crate) fn has_spare(&self, bytes: usize) -> bool {
         self.free.available_permits() >= self.units / 2 + bytes / UNIT
     }
@@ -68,8 +71,8 @@ impl ResponseBudget {
         self.units * UNIT
     }
 
-    /// Waits until a client's response of this many bytes fits; `None` for a small one, which needs
-    /// no permit.
+    /// Borrows the memory for a client's response of `bytes`, or else waits for it. `None` below 16
+    /// KiB, which needs no permit.
     pub async fn reserve_for(
         &self,
         bytes: usize,
@@ -83,7 +86,8 @@ impl ResponseBudget {
         Some(ResponsePermit { holder: Some(connection.hold_reply()), ..permit })
     }
 
-    /// The same without a loan. `connection` is one of the port whose clients may have to give way.
+    /// Like [`Self::reserve_for`] without a loan. During the wait, the node may close `connection`,
+    /// and stalled clients of its ports.
     pub async fn reserve(
         &self,
         bytes: usize,
@@ -95,7 +99,7 @@ impl ResponseBudget {
         self.reserve_any(bytes, connection).await
     }
 
-    /// The same, but a small one takes a permit too.
+    /// Like [`Self::reserve`], but a response below 16 KiB takes a permit too.
     pub(crate) async fn reserve_any(
         &self,
         bytes: usize,
@@ -165,7 +169,8 @@ impl ResponseBudget {
         fits
     }
 
-    /// The same for the guaranteed part of a permit.
+    /// Changes the guaranteed part of a permit to `bytes`, without waiting. Returns false, and
+    /// changes nothing, if the budget has too little.
     pub fn resize(&self, permit: &mut Option<ResponsePermit>, bytes: usize) -> bool {
         let needed = if ResponsePermit::is_needed(bytes) { bytes.div_ceil(UNIT) } else { 0 };
         let needed = needed.min(self.units);
@@ -192,6 +197,7 @@ pub struct ResponsePermit {
     /// Of the guaranteed part, and of its reserve.
     parts: [Option<OwnedSemaphorePermit>; 2],
     loan: Option<Loan>,
+    /// Marks the connection as a holder of guaranteed memory, which is closed first if it stalls.
     holder: Option<HeldReply>,
 }
 

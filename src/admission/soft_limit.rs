@@ -1,20 +1,20 @@
-//! What all clients together may make a node hold of one kind.
+//! A limit on the bytes that all clients together may make a node hold, for one kind of data.
 //!
-//! It is for what the node can drop when there is too much: messages, invalidations, tracked keys.
-//! So nobody is refused. Who has taken too much drops something. What clients cannot lose
-//! has a [`Permit`](crate::admission::Permit) or a
-//! [`ResponsePermit`](crate::admission::ResponsePermit).
+//! It is for data that the node can drop: messages, invalidations, tracked keys. So nobody is
+//! refused: the caller adds its bytes, and drops data while the limit is exceeded. Data that
+//! clients must not lose has a [`Permit`](crate::admission::Permit) or a
+//! [`ResponsePermit`](crate::admission::ResponsePermit) instead.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::PortGroup;
 
-/// The bytes that are held, and the most of them.
+/// A count of held bytes, and its limit.
 #[derive(Debug, Default)]
 pub struct SoftLimit {
     held: AtomicUsize,
     most: usize,
-    /// Lends what exceeds that.
+    /// If set, `held` may exceed `most` by the memory that these ports could lend.
     lender: Option<PortGroup>,
 }
 
@@ -24,8 +24,8 @@ impl SoftLimit {
         Self { held: AtomicUsize::new(0), most, lender: None }
     }
 
-    /// The same, but more may be held while memory is free. The owner must then also drop it
-    /// [when that changes](PortGroup::memory_level).
+    /// A limit that may be exceeded while memory is free. The owner must then also check it [when
+    /// the free memory changes](PortGroup::memory_level).
     pub fn borrowing(most: usize, lender: &PortGroup) -> Self {
         Self { lender: Some(lender.clone()), ..Self::new(most) }
     }

@@ -10,8 +10,8 @@
 //! | `/readyz` | 200 if every check passes, else 503; one line for each check |
 //! | `/metrics` | metrics in Prometheus' text format, or as OpenMetrics if the client asks for it |
 //!
-//! No path changes the node. The status page needs a token if the node has keys (`page`). The other
-//! paths are open to all.
+//! No path changes the node. The status page needs a token if the node requires authentication
+//! (`page`). The other paths are open to all.
 
 mod page;
 mod shards;
@@ -56,7 +56,7 @@ pub struct Deps {
     pub access: Arc<Access>,
     /// The clock of its events.
     pub clock: Arc<dyn Clock>,
-    /// Of the threads that serve clients.
+    /// The heartbeat of the threads that serve clients, for `/livez`.
     pub heartbeat: Heartbeat,
 }
 
@@ -237,6 +237,7 @@ fn refresh(metrics: &Metrics, status: &Status) {
     metrics.disk_bytes.set(status.disk_bytes);
     metrics.memory_resident_bytes.set(crate::observe::resident_bytes().unwrap_or(0));
     metrics.memory_limit_bytes.set(crate::memory::watermarks().map_or(0, |marks| marks.limit));
+    // This counter stores the bits of an `f64`, and has no setter.
     let waited = crate::memory::waited().as_secs_f64().to_bits();
     metrics.memory_backpressure.inner().store(waited, std::sync::atomic::Ordering::Relaxed);
     metrics.disk_hung_seconds.set(status.disk_hung_ms / 1000);

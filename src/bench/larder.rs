@@ -1,5 +1,6 @@
-//! Larder as a target. It sends the generated messages over [`GrpcConnection`], without the client
-//! library, so that the client costs as little as possible. The library only finds the leader.
+//! Larder's gRPC API as a target of the load harness. It sends the generated messages over
+//! [`GrpcConnection`], without the client library, so that the client costs as little as possible.
+//! The library only finds the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,8 +32,8 @@ use crate::{
 /// The pause before a write in a session is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long the first call for a lock waits. It returns a place in the queue at once, so that a
-/// client that gives up can leave the queue.
+/// How long the first call for a lock waits. That call returns a token at once, with which a client
+/// that gives up can leave the lock's queue.
 const FIRST_WAIT_MS: i64 = 1;
 
 /// How fresh reads must be.
@@ -182,7 +183,8 @@ struct Messages {
 }
 
 impl Messages {
-    /// A read has no options, as in a batch.
+    /// The request of an operation. A `Get` has no read options yet, because a batch has them only
+    /// once.
     fn of(&self, operation: Operation) -> Wire {
         let (keyspace, r#type) = (self.keyspace.to_string(), pb::ElementsType::List.into());
         match operation {
@@ -219,6 +221,7 @@ impl Messages {
     }
 }
 
+/// Reports a read that found nothing as `MISS`, which the harness does not count as an error.
 fn found(is_found: bool) -> Result<(), ErrorKind> {
     if is_found { Ok(()) } else { Err(ErrorKind::MISS) }
 }
@@ -238,13 +241,16 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
         Scout::of_keyspace(endpoints.clone(), options.keys.clone(), &options.keyspace).await;
     let members: Vec<_> = scouts.iter().flatten().flat_map(Scout::members).cloned().collect();
     let is_spread = scouts.iter().flatten().any(|scout| !scout.partitions.is_empty());
+    // `groups` has one item for each target of a sender: its endpoints, and what finds its leader.
+    // With `options.spread`, a single group has all endpoints. `nodes` is for the report.
     let routes = Arc::new(Routes::default());
     let (groups, nodes) = if options.spread {
         // The nodes need not know each other.
         if let Err(error @ Error::Invalid(_)) = scouts {
             return Err(error);
         }
-        // A member may have another name than that in the endpoints.
+        // Add the endpoints that are no members. If no endpoint matches a member, they are probably
+        // other names of the members, and would count twice.
         let others = endpoints
             .iter()
             .filter(|_| members.is_empty() || members.iter().any(|it| endpoints.contains(it)));
@@ -372,6 +378,7 @@ impl ShardTarget {
         };
         let pb::LockResponse { mut held, token, .. } =
             self.write(&methods.lock, request.clone()).await?;
+        // Having to wait for the lock counts as a miss.
         let mut outcome = found(held);
         while !held {
             // A part of the time limit, so that the response is not late.

@@ -32,10 +32,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to ask each node while calls fail.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Asks the nodes which one leads.
+/// Finds the leader of one shard by polling the status of its nodes.
 #[derive(Debug)]
 pub(super) struct Scout {
     client: Client,
+    /// The endpoints that the user has named.
     given: Vec<Endpoint>,
     shard: u32,
     /// The shard's partitions, if the keyspace is spread.
@@ -49,7 +50,7 @@ pub(super) struct Scout {
 }
 
 impl Scout {
-    /// A scout for each shard that has a part of the keyspace. There is at least one.
+    /// One for each shard that has a part of the keyspace. There is at least one.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a wrong endpoint or keyspace; [`Error::Unavailable`] if none answers.
@@ -58,7 +59,8 @@ impl Scout {
         keys: Option<ClientKeys>,
         keyspace: &str,
     ) -> Result<Vec<Self>> {
-        // A NetworkPolicy admits the pod of a Job only after a moment.
+        // The first calls wait longer, because a NetworkPolicy admits the pod of a Job only after a
+        // moment.
         let first = Options { keys, timeout: FIRST_LEADER, ..Options::default() };
         let options = Options { timeout: ANSWER_TIMEOUT, wait_for_ready: false, ..first.clone() };
         let first = Client::new(given.clone(), first).map_err(error)?;
@@ -77,6 +79,7 @@ impl Scout {
             shard = listed.or(database_id(keyspace).map(|_| 0)).ok_or_else(missing)?;
         }
         let name = if keyspace.is_empty() { DEFAULT_KEYSPACE_NAME } else { keyspace };
+        // The shards that have the keyspace, each with its partitions.
         let mut owners = Vec::new();
         if first.has_several_shards().await.map_err(error)? {
             for shard in first.shards().await.map_err(error)?.shards {
@@ -151,7 +154,7 @@ impl Scout {
         select_all(watches).await.0
     }
 
-    /// Updates the endpoints from the member list.
+    /// Reads the addresses of the shard's members.
     async fn learn(&mut self) -> std::result::Result<(), ClientError> {
         let members = match self.client.shards().await {
             Ok(all) => {
@@ -166,7 +169,7 @@ impl Scout {
         Ok(())
     }
 
-    /// Moves the connections to each new leader until the guide is dropped.
+    /// Starts a task that moves the connections to each new leader, until the result is dropped.
     pub(super) fn guide(mut self, mut connections: Vec<GrpcConnection>) -> Guide {
         let trouble = self.trouble.clone();
         let following = tokio::spawn(async move {
@@ -187,7 +190,7 @@ impl Scout {
     }
 }
 
-/// Follows the leader until it is dropped.
+/// The handle of the task that follows the leader. Dropping it ends the task.
 #[derive(Debug)]
 pub(super) struct Guide {
     trouble: Arc<Notify>,

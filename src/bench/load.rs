@@ -1,4 +1,8 @@
 //! Runs the load: preloads keys, drives the open or closed loop, and collects the results.
+//!
+//! In the closed loop, each client is a task that waits for its replies. In the open loop, a pacing
+//! thread starts requests at a fixed rate. Each client records into its own [`Shard`] of counters,
+//! and `collect` sums them up once a second.
 
 use std::{
     collections::VecDeque,
@@ -29,13 +33,13 @@ use crate::error::{Error, Result};
 /// Sets per request when preloading keys.
 const LOAD_BATCH: u64 = 64;
 
-/// Bytes of values per such request: well below the API's limit.
+/// The most bytes of values in a preload request: well below the API's limit.
 const LOAD_BATCH_BYTES: usize = 2 << 20;
 
-/// Such requests in flight.
+/// Preload requests in flight.
 const LOADERS: usize = 4;
 
-/// Attempts per such request.
+/// Attempts per preload request.
 const LOAD_ATTEMPTS: u32 = 5;
 
 /// Pause of a closed-loop client after an error, to avoid a busy loop on a dead server.
@@ -114,6 +118,7 @@ pub async fn drive_until<T: Target>(
     };
     let collected = collect(&shards, &gaps, options, on_progress, until).await;
     drop(stop);
+    // An unanswered client or request counts as `each` timed-out operations.
     let each = u64::from(options.workload.mode.in_flight());
     let patience = options.timeout + Duration::from_secs(1);
     let missing = load.drain(patience).await as u64 * each;
@@ -161,6 +166,7 @@ pub async fn load<T: Target>(connections: &[T], workload: &Workload) -> Result<(
     Ok(())
 }
 
+/// Converts the result of a preload task.
 fn loaded(joined: Option<Result<Result<(), ErrorKind>, tokio::task::JoinError>>) -> Result<()> {
     match joined {
         None | Some(Ok(Ok(()))) => Ok(()),
@@ -254,6 +260,7 @@ impl<T: Target> Sender<T> {
         }
     }
 
+    /// Uses one pipe until it breaks, its connection is replaced, or the run stops.
     async fn pipe_until_broken(
         &mut self,
         pipe: &mut dyn Pipe,
@@ -263,6 +270,7 @@ impl<T: Target> Sender<T> {
     ) {
         let mut in_flight: VecDeque<(u64, Class, Instant)> = VecDeque::with_capacity(depth);
         let mut last_id = 0;
+        // Whether new operations may still be sent on this pipe.
         let mut open = true;
         let mut answers = Vec::with_capacity(depth);
         loop {
@@ -325,6 +333,7 @@ impl Request {
         let result = match self {
             Self::One(Operation::Set { key, value }) => target.set(key, value).await,
             Self::One(Operation::Get { key }) => target.get(key).await,
+            // Cache-aside: read the key, and write it only after a miss.
             Self::One(Operation::Other(Other::Fill, key, value)) => {
                 match target.get(key.clone()).await {
                     Err(ErrorKind::MISS) => {
@@ -350,7 +359,9 @@ fn has_failed(result: Result<(), ErrorKind>) -> bool {
 
 /// The running clients.
 enum Load {
+    /// One task for each client.
     Closed(JoinSet<()>),
+    /// Each request in flight holds one of the `max_in_flight` permits.
     Open { room: Arc<Semaphore>, max_in_flight: usize },
 }
 
@@ -455,8 +466,8 @@ pub(super) struct Collected {
     pub(super) timeline: Vec<Point>,
 }
 
-/// Sums up the shards each second until the end. Discards the results of the warm-up, so a run
-/// that ends within it has none.
+/// Sums up the clients' counters each second until the end. Discards the results of the warm-up,
+/// and returns `None` if the run is stopped within it.
 async fn collect(
     shards: &[Shard],
     gaps: &Gaps,

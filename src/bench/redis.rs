@@ -58,7 +58,7 @@ pub struct RedisLogin {
 }
 
 impl RedisTarget {
-    /// Connects to `host:port`. With keys, it uses TLS and shows the token as its password.
+    /// Connects to `host:port`. With credentials, it uses TLS and sends the token as its password.
     /// Connecting takes at most `timeout`, and so does each request.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ impl RedisTarget {
         Self::open_as(address, keys, RedisLogin::default(), timeout).await
     }
 
-    /// The same with a login, whose password counts before the token.
+    /// As `open`, with a login. Its password takes precedence over the token.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the address or the keys cannot be used, and as [`Self::open_by`].
@@ -80,6 +80,7 @@ impl RedisTarget {
         let endpoint: Endpoint = address.parse().map_err(leader::error)?;
         let token = keys.map(ClientKeys::token).transpose().map_err(leader::error)?.flatten();
         login.password = login.password.or(token);
+        // A token without certificates works only on this host. It is tried without TLS first.
         let alone = keys.filter(|keys| keys.stay_here());
         if alone.is_some() && !endpoint.is_local() {
             let why = "a token without TLS works only for nodes on this host; give --keys-dir";
@@ -100,7 +101,7 @@ impl RedisTarget {
         }
     }
 
-    /// Connects to the server at `address` in another way.
+    /// Connects through `connector`. `address` only names the server in errors.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no server answers there in the Redis protocol; [`Error::Invalid`]
@@ -233,7 +234,8 @@ impl Server {
         self.greet(false).await.map_err(|(kind, _)| kind)
     }
 
-    /// Opens a connection and logs in. An error has the server's reply, if there was one.
+    /// Opens a connection, logs in, selects the database, and sends PING if `pings` is set. An
+    /// error has the server's reply, if there was one.
     async fn greet(&self, pings: bool) -> Result<Connection, (ErrorKind, Option<String>)> {
         let stream = self.connector.open().await.map_err(|_| (Code::Unavailable.into(), None))?;
         let mut wire = RedisConnection::new(stream);
@@ -325,15 +327,16 @@ impl Pipe for RedisPipe {
 /// The outcome of an operation on a connection that still works.
 type Outcome<T> = Result<T, ErrorKind>;
 
+/// A connection that matches replies to operations. An operation may send several commands.
 struct Connection {
     wire: RedisConnection,
     /// For each operation without an outcome, how many of its replies are to come.
     awaited: VecDeque<usize>,
-    /// The outcome of the first of them by its replies so far.
+    /// The worst outcome among the replies so far to the oldest of these operations.
     so_far: Outcome<()>,
 }
 
-/// A reply without its text, and the number of replies that follow as its elements.
+/// The outcome of a reply, and the number of replies that follow as its elements.
 fn scan(reply: RedisReply<'_>) -> Result<(Outcome<()>, usize), ErrorKind> {
     match reply {
         RedisReply::Array(elements) => Ok((Ok(()), elements)),
@@ -369,7 +372,8 @@ impl Connection {
         self.awaited.push_back(replies);
     }
 
-    /// Counts a reply. Returns the outcome of an operation if it was its last one.
+    /// Counts a result of `scan` towards the oldest operation. Returns the operation's outcome if
+    /// this was its last reply.
     fn count(
         &mut self,
         (one, more): (Outcome<()>, usize),
@@ -394,7 +398,7 @@ impl Connection {
         }
     }
 
-    /// The same, if all its replies have arrived.
+    /// As `outcome`, but returns `None` instead of waiting.
     fn arrived(&mut self) -> Result<Option<Outcome<()>>, ErrorKind> {
         while let Some(reply) = self.wire.arrived(scan).map_err(|error| broken(&error))? {
             if let Some(outcome) = self.count(reply?)? {

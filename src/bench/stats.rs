@@ -1,7 +1,7 @@
-//! The counters of each client, and how they are collected during a run.
+//! The counters and latency histograms of each client, and the longest gap between two replies.
 //!
-//! Each client records into its own shard. The shard's lock is free except once a second, when the
-//! collector sums up and empties all shards.
+//! Each client records into its own [`Shard`]. That lock is uncontended except once a second, when
+//! the collector sums up and empties the counters of all clients.
 
 use std::{
     collections::BTreeMap,
@@ -83,7 +83,7 @@ pub(super) fn histogram() -> Histogram<u64> {
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     latencies: [Option<Histogram<u64>>; Class::ALL.len()],
-    /// Successful operations. A batch counts as many.
+    /// Successful operations. Each operation of a batch counts.
     pub(super) operations: u64,
     /// The requests among them that found a key missing.
     pub(super) misses: u64,
@@ -155,7 +155,7 @@ fn add(sum: &mut Histogram<u64>, other: &Histogram<u64>) {
     sum.add(other).expect("both grow, and have the same digits");
 }
 
-/// A period in which no client got an answer.
+/// A period in which no request of any client succeeded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Gap {
     /// When it began, since the start of measuring.

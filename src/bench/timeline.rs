@@ -99,17 +99,21 @@ impl Timeline {
     }
 }
 
-/// The positions of the panels in pixels.
+/// The left edge of both panels, in pixels.
 const LEFT: f64 = 66.0;
+/// Their right edge.
 const RIGHT: f64 = 940.0;
+/// The top and the bottom of the upper panel, which shows the throughput.
 const RATE: [f64; 2] = [104.0, 270.0];
+/// The top and the bottom of the lower panel, which shows the latency.
 const LATENCY: [f64; 2] = [326.0, 466.0];
 
-/// Maps a share of the scale to its position in a panel.
+/// The y coordinate in a panel, for a `share` of its scale: 0 is the bottom, 1 the top.
 fn place([top, bottom]: [f64; 2], share: f64) -> f64 {
     bottom - (bottom - top) * share.clamp(0.0, 1.0)
 }
 
+/// Draws the time axis up to `end` seconds. Here and below, `x` maps seconds to an x coordinate.
 fn draw_time(chart: &mut Chart, end: f64, x: &dyn Fn(f64) -> f64) {
     let step = step(end, 12);
     for number in 0_u32.. {
@@ -162,6 +166,7 @@ impl Report {
         chart.finish()
     }
 
+    /// Draws the upper panel: the throughput, with a mark below each point that has errors.
     fn draw_rate(&self, chart: &mut Chart, x: &dyn Fn(f64) -> f64) {
         chart.text(20.0, RATE[0] - 14.0, "start", "", "Operations per second");
         let most = self.timeline.iter().map(|point| point.ops_per_s).fold(1.0, f64::max);
@@ -203,6 +208,7 @@ impl Report {
         }
     }
 
+    /// Draws the lower panel: the median and p99 on a logarithmic scale.
     fn draw_latency(&self, chart: &mut Chart, x: &dyn Fn(f64) -> f64) {
         let caption = LATENCY[0] - 14.0;
         chart.text(20.0, caption, "start", "", "Latency in ms, logarithmic");
@@ -211,6 +217,7 @@ impl Report {
         chart.line([RIGHT - 58.0, caption - 4.0], [RIGHT - 38.0, caption - 4.0], "line three");
         chart.text(RIGHT, caption, "end", "soft", "p99");
         let all = || self.timeline.iter().flat_map(|point| [point.p50_ms, point.p99_ms]).flatten();
+        // The scale runs from 10^low to 10^high ms, and covers at least one decade.
         let low = all().fold(f64::INFINITY, f64::min).max(1e-3).log10().floor().min(6.0);
         let high = all().fold(0.0, f64::max).max(1e-3).log10().ceil().max(low + 1.0);
         let y = |ms: f64| place(LATENCY, (ms.max(1e-3).log10() - low) / (high - low));
@@ -249,6 +256,7 @@ impl Report {
         }
     }
 
+    /// Shades the longest time without a reply, across both panels.
     fn draw_gap(&self, chart: &mut Chart, x: &dyn Fn(f64) -> f64) {
         let from = x(self.longest_gap_at_s);
         let width = (x(self.longest_gap_at_s + self.longest_gap_ms / 1e3) - from).max(2.0);

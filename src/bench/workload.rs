@@ -1,4 +1,7 @@
-//! The workload: operations, keys and values. Deterministic.
+//! The workload of a load test: its parameters, and the generator of its operations.
+//!
+//! A [`Workload`] has the parameters and checks their limits. A [`Source`] prepares the keys and
+//! values once, and gives each client an endless, deterministic [`Stream`] of [`Operation`]s.
 
 use std::{fmt, ops::Range};
 
@@ -35,8 +38,9 @@ const MAX_PREFIX_BYTES: usize = 10;
 /// new allocations.
 const VALUE_SLACK: usize = 4096;
 
-/// The TTL of an entry of the cache, and the window of the rate limiter.
+/// The TTL of a key that the workload `cache` writes.
 pub(super) const CACHE_TTL_MS: i64 = 60_000;
+/// The window of the workload `rate-limit`: the TTL of a new counter.
 pub(super) const WINDOW_MS: i64 = 1000;
 
 /// The TTL of a lock, as in the libraries. It frees the locks of a run that was killed.
@@ -276,7 +280,8 @@ impl Workload {
 
     /// The key with this number, which is below [`Workload::keys`].
     pub fn key(&self, number: u64) -> String {
-        // Hexadecimal, if six such digits are enough.
+        // The number follows the prefix, padded with zeros. A digit has 4 bits (hexadecimal) if six
+        // such digits are enough for all keys, else 5 bits (base 32).
         let bits = if self.keys <= 1 << 24 { 4 } else { 5 };
         let digit = |index: usize| {
             let rest = number.checked_shr(bits * index as u32).unwrap_or(0);
@@ -340,20 +345,21 @@ impl Operation {
     }
 }
 
-/// See [`Operation::Other`].
+/// The kind of an [`Operation::Other`]: an operation that is neither a plain set nor a get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Other {
     /// Writes a key with a TTL. A client sends it only after a read has missed the key.
     Fill,
     /// Adds 1 to a counter.
     Increment,
-    /// The same, and gives a new counter a TTL.
+    /// Adds 1 to a counter, and gives a new counter a TTL, as a rate limiter does.
     Limit,
     /// Adds the value to the end of a list.
     Push,
     /// Takes the first element of a list.
     Pop,
-    /// Acquires the lock with this name, waiting if necessary, and releases it. Only on its own.
+    /// Acquires the lock with this name, waiting if necessary, and releases it. Never in a batch or
+    /// a pipeline.
     Lock,
     /// Deletes a key after a run. Only in a batch.
     Delete,
@@ -363,7 +369,9 @@ pub enum Other {
 #[derive(Debug, Clone)]
 pub struct Source {
     workload: Workload,
+    /// The first `PREPARED_KEYS` keys at most, concatenated.
     keys: Bytes,
+    /// Random bytes, of which each value is a slice.
     values: Bytes,
 }
 
@@ -439,7 +447,7 @@ pub struct Stream {
     rng: SmallRng,
     sampler: Sampler,
     get_ratio: f64,
-    /// The list from which it pops next.
+    /// The list of the last operation, if that was a push. The next operation pops from it.
     pushed_to: Option<Bytes>,
 }
 

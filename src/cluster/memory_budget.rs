@@ -1,7 +1,8 @@
 //! How the [state's share](accounts::STATE) of a node's memory limit is divided.
 //!
-//! The data may take seven eighths of it, and less if the history of changes, sessions, locks and
-//! the allocator's rounding need more than the last eighth: see [`MemoryBudget::usable`].
+//! Keys and values (*entries* here) may take seven eighths of that share. The last eighth is for
+//! the watch history, sessions, locks and the allocator's rounding. If these need more, the excess
+//! lowers the limit for entries. The result is the *usable memory*: see [`MemoryBudget::usable`].
 
 use crate::{
     admission::accounts,
@@ -9,16 +10,17 @@ use crate::{
 };
 
 const MIB: u64 = 1 << 20;
-/// The usable memory changes in steps of this part, so that not every write moves it.
+/// The usable memory changes in steps of 1/256 of `entries`, so that not every write moves it.
 const STEP_PART: u64 = 256;
 
 /// The state's memory on a node with a memory limit, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryBudget {
+    /// The memory limit of the node's process.
     limit: u64,
     /// The memory of the replicated state.
     pub state: u64,
-    /// The most that entries may count.
+    /// The most counted bytes of keys and values, before any excess is subtracted.
     pub entries: u64,
 }
 
@@ -26,12 +28,14 @@ impl MemoryBudget {
     /// Divides a memory limit.
     pub fn of(limit: u64) -> Self {
         let state = accounts::STATE.of(limit);
-        // Below 147 MiB the minimum for entries assumes that the buffers are not full.
+        // Entries get at least 1/16 of the limit. This minimum applies below 147 MiB, and assumes
+        // that the node's buffers are not full. The state then grows to 8/7 of it.
         let entries = (state - state / 8).max(limit / 16);
         Self { limit, state: state.max(entries + entries / 7), entries }
     }
 
-    /// The most that entries may count in a state with this feature level and this usage.
+    /// The usable memory: the most counted bytes of keys and values, at this feature level and with
+    /// this usage. `usage.budget` is the usable memory so far.
     pub fn usable(&self, feature_level: u32, usage: &LimitsInfo) -> u64 {
         if feature_level < PACKED_LEVEL {
             return self.entries_of_release_0_3();
@@ -42,8 +46,10 @@ impl MemoryBudget {
         let excess = others.saturating_sub(self.state - self.entries);
         let step = self.step();
         let lowered = self.entries.saturating_sub(excess.next_multiple_of(step));
+        // Never less than in release 0.3, so that an upgrade evicts nothing.
         let usable = lowered.max(self.entries_of_release_0_3());
-        // It rises again only by several steps, or it would change with each write.
+        // Hysteresis: keep the present value if it would rise by at most two steps, unless it
+        // returns to the full `entries`. Otherwise it would change with each write.
         let is_near = (usable.saturating_sub(2 * step)..usable).contains(&usage.budget);
         if is_near && usable < self.entries { usage.budget } else { usable }
     }
@@ -53,10 +59,12 @@ impl MemoryBudget {
         (self.entries / STEP_PART).max(1)
     }
 
-    /// Nodes of release 0.3 need the data twice, and a cluster can roll back to it.
+    /// The usable memory by the formula of release 0.3, whose nodes need the data twice. It applies
+    /// while the cluster can roll back to that release.
     fn entries_of_release_0_3(&self) -> u64 {
         let buffers = 5 * (self.limit / 64).clamp(8 * MIB, 64 * MIB);
         let rest = self.limit.saturating_sub(128 * MIB + buffers + self.limit / 16);
+        // In units of the history's size: two copies of the data, the sessions, and the history.
         let parts = 2 * HISTORY_PART + HISTORY_PART / SESSIONS_PART + 1;
         (rest / parts * HISTORY_PART).max(self.limit / 16)
     }

@@ -2,7 +2,7 @@
 //!
 //! # Purpose
 //! Before Raft can run, a node must know its cluster. Later, members join, lose their volumes and
-//! leave. This module decides which nodes found a cluster and which are members of it.
+//! leave. This module decides which nodes bootstrap a cluster and which are members of it.
 //!
 //! # Reading order
 //! - [`member_name`]: the names of members and seeds; [`discovery`]: their addresses;
@@ -14,11 +14,12 @@
 //! - [`plan`]: the next membership change, as a pure function; [`reconciler`]: the leader's loop
 //!   around it.
 //! - [`settings`]: the feature level and the memory budget, which the leader derives from its
-//!   members; [`upgrade`]: how long the way back to an earlier release is open;
+//!   members; [`upgrade`]: how long a rollback to an earlier release is possible;
 //!   [`memory_budget`]: how the state's memory is divided; `rounding`: which keyspace pays for
 //!   the allocator's rounding.
 //! - [`self_check`]: whether the other members consider this node retired, superseded or healthy.
-//! - `replicas`: how many nodes are wanted; [`record_owner`]: who owns the bootstrap record.
+//! - `replicas`: how many nodes are wanted; [`record_owner`]: keeps the StatefulSet the owner of
+//!   the bootstrap record; [`used_shards`]: tells the Helm chart which shards it must keep.
 //!
 //! # Not here
 //! The identity file (`store::identity`), the checks on each peer call (`raft::handshake`), and the

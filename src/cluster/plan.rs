@@ -6,6 +6,11 @@
 //! requests are kept between two rounds, and their senders repeat them. So a new leader finds
 //! everything it needs in the membership itself.
 //!
+//! An *incarnation* is a data directory: a wiped node returns under its old name, with a new
+//! incarnation and Raft id. A *founder* is a voter of the first membership. *Activation* opens a
+//! new cluster to client writes. Until then, a founder whose log has only the first entry may *give
+//! up*: format its directory and bootstrap again.
+//!
 //! # Flow
 //! ```text
 //!            add              caught up
@@ -132,8 +137,8 @@ pub enum Blocked {
 }
 
 impl Blocked {
-    /// Whether this reason needs action from the requester of a change to the node of this name.
-    /// Waiting alone does not resolve it.
+    /// Whether this is the final answer to a request that concerns the node `name`. The requester
+    /// must then act, because waiting does not help.
     pub fn answers_for_good(&self, name: Option<&str>) -> bool {
         match self {
             Self::Occupied(blocked) | Self::NoRoom(blocked) => Some(blocked.as_str()) == name,
@@ -238,7 +243,7 @@ pub fn voters_among(members: usize, max_voters: usize) -> usize {
     if most.is_multiple_of(2) { most.saturating_sub(1) } else { most }
 }
 
-/// Completes the joint membership of a leader that failed during a change.
+/// Completes a joint membership that an earlier leader has left behind.
 fn finish(input: &PlanInput) -> Option<Change> {
     let [before, after] = input.configs.as_slice() else { return None };
     // A replaced voter is removed: another member votes under its name. A demoted one stays.
@@ -281,9 +286,11 @@ fn candidates(input: &PlanInput) -> impl Iterator<Item = (u64, &MemberHealth)> {
     learners(input).into_iter().filter(|(_, learner)| !is_read_replica(learner.incarnation))
 }
 
-/// Removes a learner that is to leave or was wiped again before it could vote. Also removes an
-/// unresponsive learner if another member of its name is responsive: either a wiped voter that was
-/// demoted, or a node whose join request arrived after it had been wiped again.
+/// Removes the first learner that is one of these:
+/// - It is asked to leave.
+/// - It is unresponsive, and a newcomer has its name: it was wiped again before it could vote.
+/// - It is unresponsive, and a responsive member has its name. It is a wiped voter that was
+///   demoted, or a node whose join request arrived after the node had been wiped again.
 fn remove_learner(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
     for (id, learner) in learners(input) {
         if input.leaving.contains(&id) {
@@ -304,7 +311,7 @@ fn is_name_responsive(input: &PlanInput, name: &str) -> bool {
     input.members.iter().any(|(id, member)| member.name == name && is_responsive(input, *id))
 }
 
-/// Replaces the dead incarnation that votes under a learner's name by that learner.
+/// Replaces an unresponsive voter by the learner of the same name, its new incarnation.
 fn swap(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
     let voters = voters(input);
     for (id, learner) in candidates(input) {
@@ -364,11 +371,12 @@ fn promote(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
     with_quorum(input, ids, true, blocked)
 }
 
+/// The key that sorts members by name.
 fn order(input: &PlanInput, id: u64) -> (usize, &str) {
     name_order(name_of(input, id).unwrap_or_default())
 }
 
-/// Adds learners to the voters and removes leaving ones, up to the number of voters wanted.
+/// Promotes caught-up learners and demotes leaving voters, so that `voters_among` members vote.
 fn resize(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
     if !input.open {
         return None;
@@ -421,6 +429,8 @@ fn with_quorum(
     Some(Change::Voters { ids, keep_removed })
 }
 
+/// Adds the first newcomer as a learner, unless a responsive member has its name. Before
+/// activation, a newcomer is added only under the name of a voter.
 fn add(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
     let voters = voters(input);
     for newcomer in input.newcomers.values() {

@@ -1,11 +1,13 @@
 //! The reconciler: the leader's loop around [`plan`], which maintains the membership.
 //!
 //! # Flow
-//! Every node runs a reconciler, but only the leader's acts. In each round it reads the members and
-//! their progress ([`Node::membership_view`]), answers the requests that are done or impossible,
-//! and executes the next change of the plan. It also records each member's latest start in the
-//! state, updates the [`settings`] that follow from the members, finishes an [`upgrade`], and
-//! retires silent members that were scaled away.
+//! Every node runs a reconciler, but only the leader's acts. In each round the leader reads the
+//! members and their progress ([`Node::membership_view`]), and then:
+//! 1. records each member's latest start (its boot counter) in the replicated state;
+//! 2. updates the [`settings`] that follow from the members, and finishes an [`upgrade`];
+//! 3. finds the *surplus* members: those that are silent, and that a scale-down has removed;
+//! 4. answers the membership requests that are done or impossible;
+//! 5. executes the next change of the plan, which also retires the surplus members.
 //!
 //! # Invariants
 //! - One change at a time, applied to the membership that it was planned for. The reconciler waits
@@ -55,8 +57,8 @@ const ROUND: Duration = Duration::from_millis(50);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long recording a start may take.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the number of wanted replicas is read while a member is silent, and the bootstrap
-/// record is retried.
+/// The interval between two reads of the wanted number of replicas, while a member is silent. Also
+/// the interval between two attempts to create the bootstrap record.
 const SCALE_ROUND: Duration = Duration::from_secs(5);
 /// The limit on pending requests.
 const MAX_PENDING: usize = 256;
@@ -70,7 +72,7 @@ pub struct Options {
     pub max_voters: usize,
     /// How long a member that was scaled away must be silent before it is retired.
     pub silent: Duration,
-    /// How long an upgraded cluster can go back to the earlier release.
+    /// How long an upgraded cluster can roll back to the earlier release.
     pub upgrade_hold: Duration,
 }
 
@@ -81,6 +83,7 @@ pub struct Reconciler {
     options: Options,
     history: History,
     incoming: mpsc::Receiver<PendingRequest>,
+    /// The requests that were taken from `incoming`, and have no answer yet.
     requests: Vec<PendingRequest>,
     /// State of the current term of leadership.
     leader_term: Option<LeaderTerm>,
@@ -89,6 +92,7 @@ pub struct Reconciler {
 /// What a leader remembers during its term.
 struct LeaderTerm {
     term: u64,
+    /// When the reconciler first saw this node lead in this term.
     since: Instant,
     /// The last log index one round ago. A member that has this entry is caught up.
     goal: u64,
@@ -96,11 +100,15 @@ struct LeaderTerm {
     silent_since: BTreeMap<u64, Instant>,
     /// Silent members that were scaled away.
     surplus: BTreeSet<u64>,
+    /// When the silent members were last checked against the wanted number of replicas.
     scale_asked: Instant,
+    /// Whether the bootstrap record exists. Also set if the Kubernetes API denies its creation.
     record_exists: bool,
+    /// The last attempt to create the bootstrap record.
     record_tried_at: Option<Instant>,
-    /// The waiting changes that were logged last.
+    /// The reasons for blocked changes that were logged last.
     logged: Vec<Blocked>,
+    /// The timer after which the feature level rises without an operator's request.
     upgrade: upgrade::Hold,
 }
 
@@ -136,6 +144,7 @@ impl Reconciler {
 
     /// Runs until the task is aborted.
     pub async fn run(mut self) {
+        // Each keyspace's allocator rounding so far. `keep_budget` charges keyspaces for growth.
         let mut baseline = RoundingBaseline::of(&self.node.state().read());
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -170,6 +179,7 @@ impl Reconciler {
         }
     }
 
+    /// Steps 3 to 5 of the flow: answers requests, and executes at most one membership change.
     async fn round(&mut self, view: &MembershipView) {
         let election = self.election();
         let is_responsive = |silent| is_responsive(silent, election);
@@ -221,11 +231,11 @@ impl Reconciler {
         }
     }
 
-    /// Raises the feature level if an operator asks for it, or if the time for going back is over.
+    /// Raises the feature level if an operator asks for it, or if the rollback window has closed.
     async fn finish_upgrade(&mut self, view: &MembershipView) {
         let election = self.election();
         let Some(leader_term) = &mut self.leader_term else { return };
-        // Until then it is not known which members answer.
+        // A new leader does not know yet which members are responsive.
         if leader_term.since.elapsed() < election {
             return;
         }
@@ -257,9 +267,9 @@ impl Reconciler {
         asked.into_iter().for_each(|pending| reply(pending, answer.clone()));
     }
 
-    /// Logs the waiting changes when they differ from the last ones. Unless a change is in
-    /// progress, also answers the requests that waiting alone does not resolve. A joining node
-    /// retries anyway, and an operator needs the reason.
+    /// Logs why changes are blocked, if the reasons are new. Also fails the requests that waiting
+    /// does not resolve: a joining node retries anyway, and an operator needs the reason. No
+    /// request fails while `busy`, which means that the plan has a change to execute.
     fn report_blocked(&mut self, blocked: Vec<Blocked>, busy: bool) {
         if let Some(leader_term) = &mut self.leader_term
             && leader_term.logged != blocked
@@ -281,6 +291,7 @@ impl Reconciler {
         }
     }
 
+    /// Executes a change. A failure is only logged, because the next round plans again.
     async fn carry_out(&mut self, view: &MembershipView, change: Change) {
         if let Change::Add(newcomer) = &change
             && !self.record_bootstrap_before(newcomer).await
@@ -358,7 +369,8 @@ impl Reconciler {
         leader_term.record_exists
     }
 
-    /// Tracks silent members, and finds those that were scaled away among the ones silent for long.
+    /// Updates `silent_since`. A member that has been silent for `Options::silent` becomes surplus
+    /// if a scale-down has removed its pod.
     async fn look_for_surplus(
         &mut self,
         view: &MembershipView,
@@ -426,6 +438,7 @@ impl Reconciler {
         }
     }
 
+    /// The longest election timeout. A member that is silent for longer is unresponsive.
     fn election(&self) -> Duration {
         Duration::from_millis(self.node.options().election_timeout_max_ms)
     }
@@ -442,8 +455,11 @@ fn listen(incoming: &mut mpsc::Receiver<PendingRequest>, requests: &mut Vec<Pend
     }
 }
 
-/// The starts, by name, that the state lacks. Only responsive members count: during a replacement
-/// two members share a name but only one record, and the dead one must not overwrite it.
+/// The starts, by name, that the state's `known` records lack. `heard` returns the boot counter and
+/// the nonce of a member's latest start.
+///
+/// Only responsive members count: during a replacement two members share a name but only one
+/// record, and the dead one must not overwrite it.
 fn starts_to_record(
     view: &MembershipView,
     election: Duration,
@@ -469,7 +485,8 @@ fn starts_to_record(
         .collect()
 }
 
-/// Whether a member that has been silent for this long is still responsive.
+/// Whether a member that has been silent for this long is still responsive. `None` means that it
+/// has not acknowledged this leader yet, or that its disk hangs.
 fn is_responsive(silent: Option<Duration>, election: Duration) -> bool {
     silent.is_some_and(|silent| silent <= election)
 }
@@ -503,6 +520,7 @@ enum Resolution {
     Pending(MembershipRequest),
 }
 
+/// Checks a request against the current members: is it fulfilled, impossible, or still pending?
 fn resolve(request: &MembershipRequest, input: &PlanInput, node: &Node) -> Resolution {
     let unknown = |name: &str| {
         let mut names: Vec<&str> =
@@ -535,7 +553,8 @@ fn resolve(request: &MembershipRequest, input: &PlanInput, node: &Node) -> Resol
                     .into(),
             )
         }
-        // The voter would stay for ever, and count towards the quorum.
+        // A read replica cannot replace the voter of its name. That voter would stay a member for
+        // ever, and count toward the quorum.
         MembershipRequest::Join { newcomer: Newcomer { raft_id, name, incarnation }, .. }
             if is_read_replica(*incarnation)
                 && !input.members.contains_key(raft_id)
@@ -586,7 +605,7 @@ fn add_to_plan(input: &mut PlanInput, request: &MembershipRequest) {
         MembershipRequest::Leave { raft_id } => {
             input.leaving.insert(*raft_id);
         }
-        // `resolve` has turned the one into a request to leave. The other changes no member.
+        // `resolve` has turned `Retire` into `Leave`. `FinishUpgrade` changes no member.
         MembershipRequest::Retire { .. } | MembershipRequest::FinishUpgrade => {}
         MembershipRequest::Promote { name } => {
             input.promote = member_in(input, name).map(|(id, _)| id)

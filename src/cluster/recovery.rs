@@ -42,10 +42,10 @@ use crate::{
 /// How often a node without a persistent disk checks whether all others are lost.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// What answers at the address of a voter.
+/// The result of probing a voter's address: which data directory responds there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VoterProbe {
-    /// No answer: the voter is lost or unreachable.
+    /// No response, or one from an unrelated node: the voter is lost or unreachable.
     Silence,
     /// The voter, with its data directory.
     Itself,
@@ -186,8 +186,8 @@ fn is_elsewhere(binding: &Binding, present: Option<ClusterId>) -> bool {
 async fn listen(node: &Node, membership: &Membership) -> BTreeMap<u64, VoterProbe> {
     let (me, present) = (node.peers().local_node().raft_id, node.peers().cluster());
     let others: BTreeSet<u64> = membership.voters().filter(|id| *id != me).collect();
-    // A node that waits to join is bound to the cluster but holds none of its data. Learners are
-    // known members.
+    // Recognizes a `Successor`. A node that waits to join is none: it is bound to the cluster, but
+    // holds no entry. Neither is a learner that this node knows.
     let holds_more = |answer: &HelloAnswer| {
         matches!(answer.binding, Binding::Bound { cluster, .. } if Some(cluster) == present)
             && answer.last_log_index > 0
@@ -278,6 +278,7 @@ pub async fn recover(
     identity: IdentityFile,
     snapshots: &Snapshots,
 ) -> Result<Recovered> {
+    // The only member must vote, so a read replica becomes a `RecoveredReplica`, which does.
     let kind = match MemberKind::of(identity.identity().incarnation) {
         MemberKind::Regular => MemberKind::Regular,
         MemberKind::ReadReplica | MemberKind::RecoveredReplica => MemberKind::RecoveredReplica,
@@ -289,6 +290,8 @@ pub async fn recover(
         "recovering: this node continues as a new cluster"
     );
     let storage = |why: &dyn fmt::Display| Error::Storage(why.to_string());
+    // Write the state as a snapshot of the new incarnation, beside the old member's data. `adopt`
+    // then switches the directory to that snapshot atomically.
     let begun =
         off_the_runtime(move || identity.begin_adoption(fresh, GROUP).map(|into| (identity, into)));
     let (mut identity, into) = begun.await?.map_err(|e| storage(&e))?;

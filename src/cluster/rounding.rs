@@ -1,5 +1,9 @@
 //! Decides which keyspace pays when the allocator's rounding lowers the usable memory.
 //!
+//! A keyspace's *rounding* is the memory that the allocator uses for its keys beyond their counted
+//! bytes. The *budget* is the replicated limit from which each keyspace's max memory (its *cap*)
+//! follows. A *surcharge* lowers the cap of one keyspace.
+//!
 //! A lower budget shrinks "default" first, whichever keyspace has the rounding. That is harmless
 //! while it takes only unused memory. If it would evict keys of another keyspace, the keyspaces
 //! whose rounding has grown get a surcharge instead.
@@ -12,7 +16,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::state::{KeyspaceRounding, Machine, Operation};
 
-/// The rounding of each keyspace when the budget was last up to date, or this node a follower.
+/// The bytes of rounding by keyspace id, from which growth is measured. The leader takes them anew
+/// whenever the budget is up to date, and a follower in every round.
 #[derive(Debug, Default)]
 pub(super) struct RoundingBaseline(BTreeMap<u32, u64>);
 
@@ -25,8 +30,9 @@ impl RoundingBaseline {
         i128::from(now.bytes) - i128::from(self.0.get(&now.keyspace).copied().unwrap_or(0))
     }
 
-    /// The operations that lead to this usable memory; 0 means no limit. It changes in multiples of
-    /// `step`, so a keyspace may pay up to one step more than it has grown.
+    /// The surcharges and the budget to propose, so that the usable memory becomes `usable`; 0
+    /// means no limit. The usable memory changes in multiples of `step`, so a keyspace may pay up
+    /// to one step more than its rounding has grown.
     pub(super) fn plan(&self, machine: &Machine, usable: u64, step: u64) -> Vec<Operation> {
         let (budget, mut roundings) = (machine.limits().budget, machine.roundings());
         let present = budget.saturating_sub(machine.surcharges());
@@ -39,6 +45,7 @@ impl RoundingBaseline {
         };
         roundings.sort_by_key(|rounding| Reverse(self.growth(rounding)));
         if usable == 0 || usable > present {
+            // The usable memory rises: refund surcharges, first where the rounding has grown least.
             let mut surplus = if usable == 0 { u64::MAX } else { usable - present };
             for rounding in roundings.iter().rev() {
                 let refund = rounding.surcharge.min(surplus);
@@ -46,6 +53,8 @@ impl RoundingBaseline {
                 set(rounding, rounding.surcharge - refund);
             }
         } else {
+            // The usable memory falls: charge the keyspaces whose rounding has grown most. Stop
+            // once the remaining deficit evicts no key of another keyspace. The budget drops by it.
             let mut deficit = present - usable;
             for rounding in &roundings {
                 let Ok(growth @ 1..) = u64::try_from(self.growth(rounding)) else { break };

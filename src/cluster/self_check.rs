@@ -1,10 +1,10 @@
-//! A bound node's view of itself, from the answers of the other members.
+//! The self-check: a member asks the other members whether it still belongs to their cluster.
 //!
 //! # Flow
-//! Beside Raft, a node sends Hello to the other members every second and [`evaluate`]s their
-//! answers. They tell whether the node was retired, runs on a stale or copied data directory, or
-//! waits to join a cluster that no longer exists. They also tell which voters are missing, which
-//! explains the lack of a leader.
+//! Beside Raft, a node sends Hello, the peer call that returns a node's identity and cluster, to
+//! the other members every second. It [`evaluate`]s their answers, which tell whether the node was
+//! retired, runs on a stale or copied data directory, or waits to join a cluster that no longer
+//! exists. The answers also tell which voters are missing, which explains the lack of a leader.
 //!
 //! # Invariants
 //! - A node accepts that it was retired only from a member of its own cluster, whose state records
@@ -29,7 +29,7 @@ use crate::{
 /// How often the node asks the others.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// A reason for a node to stop and restart or exit.
+/// Why a node cannot continue as this member. It must restart or exit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// Its incarnation was retired. The cluster continues without the data that this node holds.
@@ -40,10 +40,10 @@ pub enum Verdict {
         /// The cluster that exists.
         instead: ClusterId,
     },
-    /// A later start of this data directory was heard, or another process that claims the same
-    /// start. The reason is the peer's reason for refusing this node.
+    /// The node runs on a stale or cloned copy of a data directory: a peer knows a later start of
+    /// the directory, or another process that claims the same start.
     Superseded {
-        /// `STALE_BOOT` or `CLONED`.
+        /// The peer's reason for refusing this node: `STALE_BOOT` or `CLONED`.
         reason: String,
         /// The name of the peer that refused.
         by: String,
@@ -112,7 +112,8 @@ pub struct LocalState {
     pub holds_anything: bool,
 }
 
-/// Interprets the answers, keyed by the name that was asked.
+/// Returns a verdict if the answers show that this node cannot continue. The answers are keyed by
+/// the name that was asked.
 pub fn evaluate(
     me: &LocalState,
     answers: &BTreeMap<String, Result<HelloAnswer, String>>,
@@ -140,7 +141,7 @@ pub fn evaluate(
     if me.holds_anything || heard().any(|answer| cluster_of(answer) == Some(me.cluster)) {
         return None;
     }
-    // Silence proves nothing: every node that was asked must belong elsewhere.
+    // A silent node may still be a member of this cluster, so every node must have answered.
     if answers.values().any(Result::is_err) {
         return None;
     }
@@ -148,7 +149,8 @@ pub fn evaluate(
 }
 
 /// Checks the node every second until there is a verdict. Each round calls `report` with the
-/// missing voters and the number of voters.
+/// missing voters and the number of voters. `founder` says whether this node is in the cluster's
+/// first membership.
 pub async fn run(
     node: Arc<Node>,
     replicas: Arc<ReplicaSource>,
@@ -163,6 +165,7 @@ pub async fn run(
             let me = &peers.local_node().name;
             let mut names: Vec<String> =
                 members.iter().map(|member| member.node.name.clone()).collect();
+            // A node that has just joined knows no members yet.
             if names.is_empty() {
                 names = seeds.iter().cloned().chain(replicas.names().await).collect();
             }

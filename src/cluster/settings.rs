@@ -1,7 +1,8 @@
-//! The settings that the leader derives from its members: the feature level and the memory budget.
+//! The settings that the leader derives from its members: the feature level, the memory budget and
+//! the limit for values. Also checks the memory limit of a node that asks to join.
 //!
 //! # Purpose
-//! Both are part of the replicated state because apply depends on them. They follow from each
+//! They are part of the replicated state because apply depends on them. They follow from each
 //! member's release and memory limit, which members report in every handshake. The leader proposes
 //! new values when they differ from the state.
 //!
@@ -13,7 +14,7 @@
 //!   member may have the smallest limit. The surcharges of keyspaces (`rounding`) are added to it.
 //! - The limit for values follows the smallest memory limit in the same way.
 //! - A node does not join if its budget would evict keys, or shrink a keyspace that evicts nothing.
-//! - A new cluster has both settings before its activation, so before the first client write.
+//! - A new cluster has these settings before its activation, so before the first client write.
 //!
 //! # Not here
 //! The effects of the level and the budget (`state`), and when the level rises after an upgrade
@@ -66,7 +67,8 @@ pub async fn raise_level(node: &Node, level: u32) -> Result<()> {
 }
 
 /// Proposes the memory budget and the limit for values if they need to change. Returns an event if
-/// the memory limit of a member has lowered the budget.
+/// the memory limit of a member has lowered the budget. `baseline` decides which keyspaces get a
+/// surcharge, and is renewed once the budget is up to date.
 ///
 /// # Errors
 /// As [`found`].
@@ -85,6 +87,7 @@ pub(super) async fn keep_budget(
         tracing::info!(bytes = limit.bytes(), "set the limit for values");
     }
     let limits = reported.into_iter().filter_map(|(id, it)| Some((it?.memory_limit_bytes, id)));
+    // The smallest memory limit, and the Raft id of its member.
     let smallest = limits.filter(|(limit, _)| *limit > 0).min();
     let (usage, budget, operations, next_baseline) = {
         let machine = node.state().read();
@@ -105,7 +108,8 @@ pub(super) async fn keep_budget(
     }
     *baseline = next_baseline;
     tracing::info!(budget, "set the usable memory to that of the smallest member");
-    // Sessions and locks also move the budget, but never above `entries`.
+    // Sessions and locks also lower the budget, but not `entries`, its upper bound. So a member's
+    // limit is the cause only if its `entries` is below the former budget.
     let cause = smallest.filter(|(limit, _)| lowers(MemoryBudget::of(*limit).entries, &usage));
     Ok(cause.and_then(|(memory_limit_bytes, id)| {
         let member = node.membership().nodes.remove(&id)?.name;
@@ -123,6 +127,7 @@ pub(super) fn check_memory_limit(node: &Node, limit: u64) -> Result<()> {
     let (level, usage) = (machine.feature_level(), net_usage(&machine));
     let usable = |limit| MemoryBudget::of(limit).usable(level, &usage) + machine.surcharges();
     let keyspaces = machine.keyspaces();
+    // If the keyspaces' own caps add up to more than `most_given` of the budget, they shrink.
     let given = keyspaces.iter().fold(0, |sum: u64, keyspace| sum.saturating_add(keyspace.cap));
     let refusing = keyspaces.iter().find(|one| one.policy == Policy::NoEviction && one.cap > 0);
     let shrunk = |limit| {
@@ -150,7 +155,7 @@ pub(super) fn check_memory_limit(node: &Node, limit: u64) -> Result<()> {
     )))
 }
 
-/// The fewest MiB above `low` that fit, by bisection.
+/// The smallest number of MiB above `low` for which `fits` holds, by bisection.
 fn least_above(mut low: u64, fits: impl Fn(u64) -> bool) -> u64 {
     let mut high = u64::MAX / MIB / 4;
     while low + 1 < high {
@@ -160,12 +165,13 @@ fn least_above(mut low: u64, fits: impl Fn(u64) -> bool) -> u64 {
     high
 }
 
-/// The usage, with the budget that the surcharges leave.
+/// The usage, with the surcharges subtracted from `budget`. That field is then the usable memory.
 fn net_usage(machine: &Machine) -> LimitsInfo {
     let usage = machine.limits();
     LimitsInfo { budget: usage.budget.saturating_sub(machine.surcharges()), ..usage }
 }
 
+/// Whether `budget` is below the present budget, in which 0 means no limit.
 fn lowers(budget: u64, usage: &LimitsInfo) -> bool {
     usage.budget == 0 || budget < usage.budget
 }

@@ -1,15 +1,15 @@
 //! When the feature level rises after an upgrade.
 //!
 //! # Purpose
-//! A release refuses a cluster whose level it does not know, so the level decides how long the way
-//! back to an earlier release is open. It stays until an operator finishes the upgrade, or until
-//! the leader has waited for `--upgrade-hold`.
+//! A release refuses a cluster whose level it does not know. So a rollback to an earlier release is
+//! possible only until the level rises. The level stays until an operator finishes the upgrade, or
+//! until the leader has waited for `--upgrade-hold` (the *hold*).
 //!
 //! # Invariants
 //! - The level rises only while every member, learners included, answers and supports the new one.
 //!   A member that is silent may come back with the earlier release.
-//! - The time counts from when every member supports the new level. It restarts with each new
-//!   leader, and after a member has gone back.
+//! - The hold counts from when every member supports the new level. It restarts with each new
+//!   leader, and after a member has rolled back.
 //!
 //! # Not here
 //! A new cluster starts at the highest level that its members support (`settings`).
@@ -29,10 +29,10 @@ pub struct MemberRelease {
     pub level: Option<u32>,
 }
 
-/// What can be done about the level.
+/// Whether the feature level can rise, and if not, which members prevent it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing: no member knows a higher one.
+    /// No responsive member supports a higher level.
     Stay,
     /// It can rise to this level.
     Raise(u32),
@@ -63,7 +63,7 @@ impl fmt::Display for Next {
     }
 }
 
-/// Looks for a level above `present`, the cluster's.
+/// Decides whether the feature level can rise above `present`, the cluster's level.
 pub fn next(present: u32, members: &[MemberRelease]) -> Next {
     let names = |chosen: &dyn Fn(&MemberRelease) -> bool| -> Vec<String> {
         members.iter().filter(|member| chosen(member)).map(|member| member.name.clone()).collect()
@@ -88,16 +88,17 @@ pub fn next(present: u32, members: &[MemberRelease]) -> Next {
     }
 }
 
-/// Since when a leader has seen that the level can rise.
+/// The timer of the hold: since when the leader has seen that the level can rise.
 #[derive(Debug, Default)]
 pub struct Hold(Option<Instant>);
 
 impl Hold {
-    /// Whether the level rises now without being asked to. Called in every round of the leader.
+    /// Updates the timer, and returns whether the level rises now without an operator's request.
+    /// The leader calls this in every round.
     pub fn is_over(&mut self, next: &Next, hold: Duration) -> bool {
         match next {
             Next::Raise(_) => self.0.get_or_insert_with(Instant::now).elapsed() >= hold,
-            // A member that restarts is silent for a moment.
+            // The timer keeps running, because a member that restarts is silent for a moment.
             Next::Silent(_) => false,
             Next::Stay | Next::Outdated(_) => {
                 self.0 = None;
@@ -107,8 +108,8 @@ impl Hold {
     }
 }
 
-/// Says that a cluster at this level can still go back to an earlier release. `highest` is the
-/// highest level that a node supports. `None` if the cluster cannot go back.
+/// The notice for operators that a cluster at this level can still roll back. `highest` is the
+/// highest level that a node supports. `None` if the cluster cannot roll back.
 pub fn way_back(level: u32, highest: u32) -> Option<String> {
     if level == 0 || level >= highest {
         return None;

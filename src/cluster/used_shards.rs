@@ -1,7 +1,8 @@
-//! Notes in a ConfigMap which shards are in use, so that the chart keeps them.
+//! Publishes the numbers of the shards in use in a ConfigMap, so that the Helm chart does not
+//! remove these shards.
 //!
-//! A shard is in use if it has data, or is the target of a move. The leader of shard 0 writes
-//! the note. The cluster works without it, so a failure is only logged.
+//! A shard is in use if it has data, or is the target of a move. The leader of shard 0 writes the
+//! list, called the *note*. The cluster works without it, so a failure is only logged.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -19,8 +20,8 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// Runs until the task is aborted. Without the Kubernetes API, returns at once.
 ///
-/// `used` returns the numbers of the shards in use. It returns none if this node must not write the
-/// note: there is only one shard, or the node does not belong to shard 0.
+/// `used` returns the numbers of the shards in use. The set is empty if this node must not write
+/// the note: there is only one shard, or the node does not belong to shard 0.
 pub async fn keep(
     node: Arc<Node>,
     replicas: Arc<ReplicaSource>,
@@ -40,7 +41,7 @@ pub async fn keep(
 #[derive(Debug, Default)]
 struct Note {
     shards: BTreeSet<u32>,
-    /// When to write the same again.
+    /// When to write the note again, even if `shards` is unchanged. `None` means at once.
     again_at: Option<Instant>,
     has_failed: bool,
 }
@@ -49,7 +50,7 @@ impl Note {
     /// Writes the note if it has changed, or is due.
     async fn update(&mut self, kubernetes: &dyn Kubernetes, shards: BTreeSet<u32>) {
         if shards.is_empty() {
-            // Another leader may write something else meanwhile.
+            // This node is not the writer now. Another leader may change the note meanwhile.
             self.again_at = None;
             return;
         }

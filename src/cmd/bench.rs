@@ -1,4 +1,5 @@
-//! `larder bench`: the flags of the load harness.
+//! `larder bench`: its flags, and their conversion into the options of the load harness and into
+//! Redis connections.
 //!
 //! Not here: what a run does (`run`, and the harness `bench`), and how an error becomes an exit
 //! code (`process`).
@@ -39,8 +40,8 @@ const CLIENTS_PER_CONNECTION: usize = 8;
 /// eighth of a node's memory.
 const LARGE_KEYS: u64 = 8;
 
-/// The default number of clients, and of requests in flight, for such values. Each request holds a
-/// copy of its value, and a shard replicates only one at a time.
+/// The default number of clients, and of requests in flight, for values above 1 MiB. Each request
+/// holds a copy of its value, and a shard replicates only one at a time.
 const LARGE_REQUESTS: usize = 4;
 
 /// How the keys of each run begin. A random part follows.
@@ -343,6 +344,7 @@ impl Args {
         self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE_NAME)
     }
 
+    /// The options for gRPC connections. `keys` are the credentials.
     fn larder(
         &self,
         endpoints: Vec<String>,
@@ -370,7 +372,8 @@ impl Args {
         }
     }
 
-    /// Opens the connections of Redis clients. Also returns a further one to each server.
+    /// Opens the Redis connections for the load. Also returns the servers, each with a separate
+    /// control connection. `keys` are the credentials.
     async fn redis(
         &self,
         endpoints: &[String],
@@ -406,7 +409,9 @@ impl Args {
         let addresses = url.as_ref().map_or(endpoints.to_vec(), |url| vec![url.server.to_string()]);
         let open = async |address: &str| {
             Ok(match &url {
-                // Only a node has a certificate of these keys. No other server may get the token.
+                // The URL may name a foreign server, which must not get the token. So the
+                // credentials are used only with TLS, where their CA proves that the server is a
+                // Larder node. Otherwise the URL alone says how to connect.
                 Some(url) if !url.tls || keys.is_none_or(ClientKeys::stay_here) => {
                     let server = address.parse().map_err(|_| {
                         wrong(&format!("{address} is not host:port; see CLUSTER NODES"))
@@ -426,7 +431,7 @@ impl Args {
     }
 }
 
-/// A prefix that no other run has.
+/// A random key prefix for this run, so that runs do not share keys.
 fn own_prefix() -> String {
     let random = rand::rng().sample_iter(Alphanumeric).take(4).map(char::from);
     PREFIX.chars().chain(random).collect()

@@ -1,4 +1,7 @@
-//! The numbered databases, which a list of keyspaces lacks until their first write.
+//! Helpers for commands that may name one of the Redis databases 1 to 15.
+//!
+//! Such a database needs no creation, and shares the max memory and the policy of "default". The
+//! list of keyspaces omits it until its first write. Until then it is *unused*.
 
 use tonic::Code;
 
@@ -7,8 +10,10 @@ use crate::{
     state::{DEFAULT_KEYSPACE_NAME, database_id},
 };
 
-/// Whether a keyspace that is not listed is a database that a write creates. It is not before the
-/// upgrade is finished, if the settings declare it, or if the role may not read `prefix` there.
+/// Whether the unlisted keyspace `name` is an unused database, which its first write creates.
+///
+/// Probes the keyspace with a read of `prefix`. The result is false if the upgrade is not finished,
+/// if the settings declare a keyspace of this name, or if the role may not read `prefix` there.
 pub(crate) async fn is_unused_database(
     client: &Client,
     name: &str,
@@ -24,7 +29,8 @@ pub(crate) async fn is_unused_database(
     }
 }
 
-/// A listed keyspace, or an unused database with the policy and the free memory of "default".
+/// Finds a keyspace in the list. For an unused database, returns an empty keyspace with the policy
+/// of "default", whose max memory is the free memory of "default" (at least 1: 0 means no limit).
 pub(crate) fn find_keyspace(all: &[Keyspace], name: &str) -> Option<Keyspace> {
     let listed = |name: &str| all.iter().find(|keyspace| keyspace.name == name).cloned();
     listed(name).or_else(|| {

@@ -1,8 +1,11 @@
-//! The `LARDER_*` variables beside the command line.
+//! Parses the command line together with the `LARDER_*` environment variables.
 //!
-//! An empty variable counts as an unset one, because container tools pass `NAME: ${NAME}` like
-//! that. Unknown variables only cause a warning. A misspelled one should not be ignored silently,
-//! but Kubernetes generates variables with the same prefix.
+//! This file derives a variable's name for each flag, finds unknown variables, and shortens the
+//! help of subcommands.
+//!
+//! An empty variable counts as unset, because container tools turn `NAME: ${NAME}` into an empty
+//! one. An unknown variable causes only a warning: it may be misspelled, but Kubernetes also
+//! generates variables with the same prefix.
 
 use std::{collections::BTreeSet, env, ffi::OsStr};
 
@@ -12,10 +15,10 @@ use clap::{
 
 use super::Cli;
 
-/// The token of a client without a directory of keys.
+/// The token of a client that has no credentials directory.
 pub(crate) const TOKEN: &str = "LARDER_TOKEN";
 
-/// The token of the lock under which a command runs, for the command.
+/// The fencing token, which `larder lock` passes to the command that it runs.
 pub(crate) const LOCK_TOKEN: &str = "LARDER_LOCK_TOKEN";
 
 /// The password of the server that `import` reads.
@@ -26,12 +29,12 @@ pub(crate) const IMPORT_PASSWORD: &str = "LARDER_IMPORT_PASSWORD";
 pub const VARIABLES_WITHOUT_FLAG: [&str; 5] =
     [TOKEN, LOCK_TOKEN, IMPORT_PASSWORD, "LARDER_CLIENT_PORT", "LARDER_PROTOCOL"];
 
-/// What a pod of an application has besides, as the chart's README shows: the address and the
-/// password for its Redis client.
+/// The address and the password for an application's Redis client, as the chart's README names
+/// them. No command reads them, but they cause no warning.
 const VARIABLES_OF_APPLICATIONS: [&str; 2] = ["LARDER_REDIS_URL", "LARDER_PASSWORD"];
 
-/// Names the variables of the flags that belong to one command, such as `LARDER_SCAN_LIMIT` for
-/// `larder scan --limit`. Flags that several commands share name theirs.
+/// Gives each flag of a subcommand a variable, such as `LARDER_SCAN_LIMIT` for
+/// `larder scan --limit`. A flag that declares its own variable keeps it, as shared flags do.
 pub(crate) fn name_variables(command: clap::Command) -> clap::Command {
     name_below("LARDER", command)
 }
@@ -50,8 +53,8 @@ fn name_below(above: &str, command: clap::Command) -> clap::Command {
     command.mut_subcommands(|command| name_below(&path, command))
 }
 
-/// The help that the command line asks for. Only that of `larder` itself explains the flags that
-/// all commands have.
+/// The requested help, which clap returns as an error. The help of a subcommand hides the global
+/// flags, and refers to `larder --help` for them. `otherwise` is the fallback.
 fn help(otherwise: clap::Error) -> clap::Error {
     fn refer(command: clap::Command) -> clap::Command {
         let after = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
@@ -75,7 +78,7 @@ pub(crate) fn parse() -> Result<Cli, clap::Error> {
     let empty = |name: &OsStr| env::var_os(name).is_some_and(|value| value.is_empty());
     let mut command = without(Cli::command(), &empty);
     let matches = match command.try_get_matches_from_mut(env::args_os()) {
-        // Help names all variables, also the empty ones.
+        // `command` lacks the empty variables, but the help must name them too.
         Err(error) if error.kind() == ErrorKind::DisplayHelp => return Err(help(error)),
         matches => matches?,
     };

@@ -43,15 +43,16 @@ pub enum Failure {
     /// An argument or a setting is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The key does not exist.
+    /// A key, a keyspace or another named object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The compares of a transaction do not hold. Its results were already printed.
+    /// A condition is not met: the compares of `txn`, the rate or the free memory of `bench`, or
+    /// the completeness of `import` or `restore`.
     #[error("{message}")]
     Unmet {
-        /// What was done instead.
+        /// What is not met, and what was done instead.
         message: String,
-        /// Whether the transaction changed anything.
+        /// Whether the command changed anything.
         applied: Applied,
     },
     /// The input is invalid.
@@ -60,15 +61,15 @@ pub enum Failure {
     /// The request to the cluster failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// Only a part of the input was written.
+    /// A request to the cluster failed, and the command has its own message for that.
     #[error("{message}")]
     Stopped {
-        /// The error that stopped it.
+        /// The request's error, which gives the code and the reason.
         cause: ClientError,
         /// The error and what to do about it.
         message: String,
     },
-    /// The server that keys are copied from does not do its part.
+    /// The server from which `import` copies keys failed or is unsuitable.
     #[error("{0}")]
     Source(String),
     /// A health check failed.
@@ -94,7 +95,8 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// What the error of a node or a library cannot know: how this command connects.
+    /// A hint about credentials, to append to the message; empty if there is none. The node and the
+    /// client library do not know this command's flags.
     pub(crate) fn advice(&self) -> &'static str {
         let (Self::Client(error) | Self::Stopped { cause: error, .. }) = self else { return "" };
         match error.code() {

@@ -347,8 +347,8 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     }
 }
 
-/// Creates a client. Interactive commands fail at once if no node is reachable; long transfers keep
-/// trying.
+/// Creates a client. With `wait_for_ready` it keeps trying while no node is reachable, as long
+/// transfers need. Interactive commands fail at once.
 fn client(global: &Global, wait_for_ready: bool) -> Result<Client, Failure> {
     let options = Options { wait_for_ready, ..options(global)? };
     Ok(Client::new(global.endpoints.0.clone(), options)?)
@@ -359,7 +359,7 @@ fn tls_name(global: &Global) -> &str {
     global.tls_name.as_deref().unwrap_or(ClientKeys::DEFAULT_NAME)
 }
 
-/// The keys of the command line.
+/// The credentials from `--keys-dir`, or else the token from `LARDER_TOKEN`.
 fn keys(global: &Global) -> Result<Option<ClientKeys>, Failure> {
     // No flag has the token, because anyone on the machine can list flags.
     let token = env::var(environment::TOKEN).ok().filter(|token| !token.is_empty());
@@ -368,11 +368,11 @@ fn keys(global: &Global) -> Result<Option<ClientKeys>, Failure> {
         (None, Some(token)) => ClientKeys::token_only(&token),
         (None, None) => return Ok(None),
     };
-    // Keys are settings.
+    // Unusable credentials are an invalid setting, so the exit code is that of wrong usage.
     Ok(Some(keys.map_err(|error| Error::Invalid(error.to_string()))?))
 }
 
-/// Options with the timeout and the keys of the command line.
+/// Client options with the timeout and the credentials of the command line.
 fn options(global: &Global) -> Result<Options, Failure> {
     Ok(Options { keys: keys(global)?, timeout: global.timeout, ..Options::default() })
 }

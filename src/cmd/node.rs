@@ -1,4 +1,5 @@
-//! Runs nodes until a stop signal, for `serve` and `dev`.
+//! Starts a node and runs it until a stop signal, for `serve`. `dev` shares the start and the
+//! signal handling. The submodules are the commands that run, prepare or probe a node.
 
 pub mod dev;
 pub(super) mod healthcheck;
@@ -35,8 +36,8 @@ const REAL_TIME: std::ops::RangeInclusive<i32> = 34..=64;
 
 /// The signals that stop a node. Also works as PID 1, which has no default handlers.
 ///
-/// No other signal ends the process, except for those of a crash: a node needs no signal to read
-/// its files again, but scripts send some.
+/// Other signals are ignored, except for those of a crash. Scripts send signals such as SIGHUP to
+/// make a server reload its files, which a node does by itself.
 pub(crate) struct StopSignal {
     signals: Signals,
     on_hang_up: bool,
@@ -45,6 +46,7 @@ pub(crate) struct StopSignal {
 impl StopSignal {
     /// Starts listening. `on_hang_up` says whether a closed terminal stops the nodes, too.
     pub(crate) fn listen(on_hang_up: bool) -> Result<Self, Failure> {
+        // A handler keeps a real-time signal from ending the process.
         for number in REAL_TIME {
             // Some C libraries keep the first of them for themselves.
             let _ = signal(SignalKind::from_raw(number));
@@ -74,8 +76,9 @@ pub(crate) async fn start(config: ServeConfig) -> Result<Server> {
     Server::start(config, listeners, environment).await
 }
 
-/// An error that a restart may mend, for its exit code. The settings are valid by now, so the rest
-/// is in files that others write, as keys, or on other nodes.
+/// Turns `Invalid` into `Unavailable`, so that the exit code is not that of wrong usage, and a
+/// service manager restarts the node. The settings were validated earlier. So the cause is on
+/// another node, or in a file that others write, such as the credentials, and may go away.
 fn may_pass(error: Error) -> Error {
     match error {
         Error::Invalid(why) => Error::Unavailable(why),
@@ -83,7 +86,8 @@ fn may_pass(error: Error) -> Error {
     }
 }
 
-/// Runs one node until a signal arrives or the node cannot continue.
+/// Runs one node until a signal arrives or the node cannot continue. If the node asks for a
+/// restart, starts it again in this process.
 pub(crate) async fn run(mut config: ServeConfig) -> Result<(), Failure> {
     let mut stop = StopSignal::listen(false)?;
     loop {
@@ -103,8 +107,8 @@ pub(crate) async fn run(mut config: ServeConfig) -> Result<(), Failure> {
             never = report(&server) => match never {},
         }
         server.shutdown(false).await?;
-        // The directory was emptied when the process started. The restarted node needs its current
-        // content.
+        // `ephemeral` empties the data directory at a start. That must happen only once in a
+        // process: the restarted node needs the directory's current content.
         config.settings.ephemeral = false;
     }
 }

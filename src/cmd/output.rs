@@ -1,4 +1,4 @@
-//! Prints results and messages as text or JSON.
+//! Prints results and messages as text or JSON, and formats keys and values for both.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -82,7 +82,8 @@ impl Printer {
         }
     }
 
-    /// Prints to standard error what an operator would miss later. In JSON mode it is an object.
+    /// Prints a warning to standard error. Unlike a note, it also appears in JSON mode, as an
+    /// object.
     pub fn warn(self, message: &str) {
         match self.is_json() {
             true => complain(&json!({ "warning": { "message": message } }).to_string()),
@@ -134,7 +135,7 @@ fn field(name: &[u8], value: &[u8]) -> Value {
     field.into()
 }
 
-/// A field that may expire.
+/// A hash field as JSON. Its `score` is its TTL in milliseconds, or 0 if it has none.
 fn expiring_field(one: &Element) -> Value {
     let mut field = field(&one.name, &one.value);
     if let (Value::Object(field), true) = (&mut field, one.score > 0.0) {
@@ -240,7 +241,7 @@ pub(crate) fn count(number: u64, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Explains a prefix that looks like a pattern. Returns nothing for others.
+/// A hint for a prefix that looks like a glob pattern; `None` for any other prefix.
 pub(crate) fn no_wildcard(prefix: &[u8]) -> Option<String> {
     let at = prefix.iter().position(|byte| b"*?[".contains(byte))?;
     let (typed, before) = (shown(prefix), shown(&prefix[..at]));
@@ -263,8 +264,8 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     }
 }
 
-/// Formats bytes for a result, in full. Escapes everything unprintable, and on a terminal also what
-/// would deceive a reader.
+/// Formats bytes for a result, in full. Escapes everything unprintable. On a terminal it also
+/// escapes invisible and bidirectional characters, which could deceive a reader.
 pub(crate) fn escaped(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(char::is_control) => {
@@ -275,7 +276,7 @@ pub(crate) fn escaped(bytes: &[u8]) -> String {
     }
 }
 
-/// Whether a character has no shape of its own, or changes the direction of those beside it.
+/// Whether a character is invisible, or changes the direction of the text.
 fn is_hidden(letter: char) -> bool {
     matches!(
         letter,
@@ -289,7 +290,7 @@ fn is_hidden(letter: char) -> bool {
     )
 }
 
-/// The text with the codes of its hidden characters.
+/// Replaces the hidden characters of a text by their Unicode escapes.
 fn visible(text: &str) -> String {
     let shown = |letter: char| match is_hidden(letter) {
         true => letter.escape_unicode().to_string(),

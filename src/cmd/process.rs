@@ -17,24 +17,25 @@ use super::{
 };
 use crate::observe::tracing;
 
-/// Settings of the allocator for a node, and the variable in which it looks for them at startup.
+/// The environment variable that jemalloc reads at startup, and its default value for a node.
 ///
-/// - By default, jemalloc has four arenas for each processor, and none uses the gaps of another.
-///   Data that moved from one to another would take twice the memory.
-/// - It returns that memory after ten seconds. Then a node that has just lost many keys would take
-///   twice the memory when it gets new ones.
-/// - Without a thread of its own for that, a thread that serves clients does it.
-/// - It adds a page to each allocation of 16 KiB or more, to spread them over the CPU's cache.
+/// - `narenas`: by default, jemalloc has four arenas for each CPU, and none reuses the free memory
+///   of another. Data that moved between arenas would take twice the memory.
+/// - `dirty_decay_ms`, `muzzy_decay_ms`: by default, jemalloc returns free memory after ten
+///   seconds. A node that has just lost many keys would take twice the memory for new ones.
+/// - `background_thread`: otherwise the threads that serve clients return the memory.
+/// - `cache_oblivious`: by default, jemalloc adds a page to each allocation of 16 KiB or more, to
+///   spread allocations over the CPU's cache.
 const ALLOCATOR: (&str, &str) = (
     "_RJEM_MALLOC_CONF",
     "narenas:1,background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,cache_oblivious:false",
 );
-/// The last setting, also after those of an operator. With transparent huge pages, the kernel fills
-/// the pages that the allocator has returned, and an idle node grows beyond its limit.
+/// Appended to the allocator's settings, also to an operator's. With transparent huge pages, the
+/// kernel fills the pages that the allocator has returned, and an idle node grows beyond its limit.
 const NO_HUGE_PAGES: &str = if cfg!(target_os = "linux") { ",thp:never" } else { "" };
 
-/// Executes this program again with that variable, unless it is complete. The process id stays the
-/// same.
+/// Executes this program again with jemalloc's variable set, unless the variable already ends with
+/// `NO_HUGE_PAGES`. The process id stays the same.
 fn settle_allocator() {
     let (name, defaults) = ALLOCATOR;
     let present = env::var(name).ok().filter(|settings| !settings.is_empty());
@@ -67,9 +68,12 @@ pub fn main() -> ExitCode {
         settle_allocator();
     }
     if matches!(&cli, Ok(Cli { command: Command::Serve(_) | Command::Dev(_), .. })) {
-        // Without the thread, a line may block. Starting the log tries again and says why.
+        // Without the log's thread, writing a line may block. If this fails, starting the log tries
+        // again and reports the error.
         drop(tracing::start_thread());
     }
+    // A URL with a password must not stay in the process list, so `hide` may execute this program
+    // again.
     match cli.as_ref().map(|cli| &cli.command) {
         Ok(Command::Import(args)) => args.source.hide(super::transfer::import::VARIABLE),
         Ok(Command::Bench(args)) => {
@@ -93,6 +97,7 @@ pub fn main() -> ExitCode {
         Ok(()) => Exit::Done,
         Err(failure @ (Failure::Closed | Failure::Command(_))) => failure.exit(),
         Err(failure) => {
+            // If the log is JSON, `last_words` writes the failure there, and no plain text follows.
             if printer.is_json() || !tracing::last_words(&failure) {
                 printer.error(&failure);
             }
@@ -132,6 +137,7 @@ fn not_parsed(error: &clap::Error) -> ExitCode {
             Printer::new(Output::Json).error(&Failure::Usage(message));
             code(Exit::Usage)
         }
+        // The error may quote a URL with its password.
         _ if error.to_string().contains("://") => {
             complain(without_password(&error.to_string()).trim_end());
             code(Exit::Usage)

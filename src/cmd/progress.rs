@@ -17,7 +17,7 @@ use super::{Printer, output::count};
 const PERIODS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 /// Returns to the beginning of the line and clears it.
 const CLEAR: &str = "\r\x1b[K";
-/// A terminal cuts off what is between these, instead of continuing on the next line.
+/// Turn the terminal's line wrapping off and on again, so that a long line is truncated.
 const CUT: (&str, &str) = ("\x1b[?7l", "\x1b[?7h");
 
 /// What the length of a transfer is measured in.
@@ -38,7 +38,7 @@ pub(crate) struct Progress {
     is_terminal: bool,
     unit: Unit,
     total: Option<u64>,
-    /// When this run began, and what earlier ones have transferred.
+    /// When this run began, and how much earlier runs have transferred.
     begun: (Instant, u64),
     printed: Instant,
 }
@@ -57,7 +57,8 @@ impl Progress {
         self.total = Some(total);
     }
 
-    /// Shows that so much is done. `details` is a few words, such as the number of keys.
+    /// Shows the amount `done`, unless the last line is too recent. `details` is a few words, such
+    /// as the number of keys.
     pub(crate) fn set(&mut self, done: u64, details: impl AsRef<str>) {
         let period = if self.is_terminal { PERIODS.0 } else { PERIODS.1 };
         if self.printed.elapsed() < period {

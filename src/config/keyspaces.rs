@@ -1,4 +1,5 @@
-//! The setting `keyspaces`: those that the cluster creates, and keeps at their caps and policies.
+//! Parses the settings `keyspaces` and `spread_keyspaces`. They declare the keyspaces that the
+//! cluster creates and keeps at their max memory and policy, and those that it spreads.
 
 use super::{ByteSize, Settings};
 use crate::{
@@ -10,6 +11,8 @@ use crate::{
 const POLICIES: [Policy; 4] =
     [Policy::NoEviction, Policy::AllKeys, Policy::Volatile, Policy::VolatileTtl];
 
+/// The setting `keyspaces`.
+///
 /// # Errors
 /// `Invalid` if an item has another form, or a name comes twice.
 pub(super) fn declared(settings: &Settings) -> Result<Vec<DeclaredKeyspace>> {
@@ -52,6 +55,7 @@ pub(super) fn spread(settings: &Settings) -> Result<Vec<DeclaredSpread>> {
     Ok(all)
 }
 
+/// Parses `name:size:policy[:shard]`.
 fn parse(item: &str) -> Result<DeclaredKeyspace, String> {
     let (name, cap, policy, shard) = match item.split(':').collect::<Vec<_>>()[..] {
         [name, cap, policy] => (name, cap, policy, "0"),

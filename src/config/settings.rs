@@ -267,7 +267,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The keys of a file, in the order of the fields.
+    /// The keys of a file, in the order of the fields. serde lists them only in the error for an
+    /// unknown key, so this provokes that error.
     pub fn keys() -> &'static [&'static str] {
         let unknown = MapDeserializer::<_, KnownKeys>::new([("", "")].into_iter());
         Self::deserialize(unknown).map_or_else(|known| known.0, |_| &[])
@@ -309,7 +310,7 @@ impl Settings {
         toml::from_str(text).map_err(|error| invalid(&error))
     }
 
-    /// Checks the values that need no more than a look at each other.
+    /// Checks the ranges of the numbers, and that the timeouts suit each other.
     pub(super) fn check(&self) -> Result<()> {
         let invalid = |sentence: String| Err(Error::Invalid(sentence));
         if self.max_voters.is_multiple_of(2) || self.max_voters > MOST_VOTERS {
@@ -394,6 +395,7 @@ impl Given {
         self.over(Settings::default())
     }
 
+    /// Overrides `settings` with the flags and variables that were given.
     fn over(&self, mut settings: Settings) -> Result<Settings> {
         let updated = settings.update_from_arg_matches(&self.0);
         updated.map(|()| settings).map_err(|error| Error::Invalid(error.to_string()))
@@ -412,8 +414,8 @@ impl FromArgMatches for Given {
 }
 
 impl Args for Given {
-    /// Names the variable of each flag. The help names the defaults, but only the settings that are
-    /// given are in the matches.
+    /// Adds the `LARDER_*` variable of each flag. Moves each default from clap into the help text,
+    /// so that the matches have only the settings that are given.
     fn augment_args(command: Command) -> Command {
         Settings::augment_args_for_update(command).mut_args(|argument| {
             let variable = format!("LARDER_{}", argument.get_id().as_str().to_uppercase());
@@ -433,7 +435,7 @@ impl Args for Given {
     }
 }
 
-/// The keys that serde knows. It tells them with the error for an unknown key.
+/// A deserialization error that only captures serde's list of the known keys.
 #[derive(Debug)]
 struct KnownKeys(&'static [&'static str]);
 

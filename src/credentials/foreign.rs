@@ -15,7 +15,7 @@ use crate::{
     net::ClientTls,
 };
 
-/// Where Linux distributions keep the public authorities.
+/// Where Linux distributions keep the public CA certificates.
 const BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -23,11 +23,11 @@ const BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// For a server whose certificate is for `host`. Trusts the authorities in the file `trusted`, or
-/// those of this machine.
+/// TLS settings for a server whose certificate is for `host`. Trusts the CAs in the file `trusted`,
+/// or else those of this host.
 ///
 /// # Errors
-/// `Invalid` if there is no readable authority, or `host` cannot stand in a certificate.
+/// `Invalid` if there is no readable CA certificate, or `host` is no DNS name or IP address.
 pub fn to_foreign(trusted: Option<&Path>, host: &str) -> Result<ClientTls> {
     let installed = || BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
     let path = trusted.map(Path::to_owned).or_else(installed).ok_or_else(|| {

@@ -27,12 +27,12 @@ use crate::error::{Error, Result};
 /// The end of a certificate in `ca.crt`.
 const PEM_END: &str = "-----END CERTIFICATE-----\n";
 
-/// The names and texts of the files.
+/// The credentials of a cluster: the text of each file, by its name.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyFiles(BTreeMap<String, String>);
 
 impl KeyFiles {
-    /// Makes new keys for a cluster called `name`.
+    /// Makes new credentials for a cluster called `name`.
     ///
     /// # Errors
     /// `Invalid` if `name` is no DNS name.
@@ -40,7 +40,8 @@ impl KeyFiles {
         Self::make_for(name, &[])
     }
 
-    /// Makes new keys, also for clients that compare the certificate with the host of a node.
+    /// Makes new credentials. The certificate also names `hosts`, for clients that compare it with
+    /// the host of a node.
     ///
     /// The authority's private key is thrown away, so nobody can make another certificate. The
     /// certificate of the nodes does not expire.
@@ -72,7 +73,8 @@ impl KeyFiles {
         Ok(files.with_password())
     }
 
-    /// Adds or corrects the file `password`, which the keys of earlier releases lack.
+    /// Sets the file `password` to the newest token. Credentials of earlier releases lack that
+    /// file.
     #[must_use]
     pub fn with_password(mut self) -> Self {
         if let Some(newest) = self.first_token(TOKEN) {
@@ -85,8 +87,8 @@ impl KeyFiles {
         tokens_in(self.0.get(name)?).next().map(str::to_owned)
     }
 
-    /// Accepts the authority and the tokens of `earlier` too, so that its clients and nodes stay
-    /// connected. What `earlier` had accepted from the keys before it is dropped.
+    /// For a rotation: appends the first CA and the first tokens of `earlier`, so that its clients
+    /// and nodes stay connected. Any older ones in `earlier` are dropped.
     #[must_use]
     pub fn also_accept(mut self, earlier: &Self) -> Self {
         if let (Some(text), Some(earlier)) = (self.0.get_mut(CA), earlier.0.get(CA))
@@ -125,7 +127,7 @@ impl KeyFiles {
         })
     }
 
-    /// Writes the files to an existing directory, each as a whole.
+    /// Writes the files to an existing directory. Each file is replaced atomically.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -164,7 +166,7 @@ fn token() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
 }
 
-/// An authority's certificate, and a certificate for all nodes with its key, as PEM.
+/// Makes three PEM texts: a CA's certificate, the certificate of all nodes, and its private key.
 fn certificates(
     name: &str,
     hosts: &[String],
@@ -186,7 +188,7 @@ fn certificates(
     Ok((authority_certificate.pem(), certificate.pem(), key.serialize_pem()))
 }
 
-/// The names that clients may expect: the given one first, its shorter forms, localhost, and what
+/// The subject alternative names: `name` first, its shorter forms, localhost, and the name that
 /// clients of Larder expect by default. Then the hosts of the nodes.
 fn names(name: &str, hosts: &[String]) -> Vec<String> {
     let shorter = name.match_indices('.').map(|(at, _)| &name[..at]);

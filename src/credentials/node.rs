@@ -28,16 +28,16 @@ const READ_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the certificates of open connections are checked, because they may expire.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Certificates are logged daily if they expire within this many days.
+/// A daily warning is logged if the certificates expire within this many days.
 const EXPIRES_SOON_DAYS: usize = 30;
 
-/// The keys of a node. Clones share them.
+/// The credentials of a node. Clones share them.
 #[derive(Clone)]
 pub struct NodeKeys(watch::Receiver<Current>);
 
-/// What follows from the files at one moment.
+/// The TLS settings and tokens that are in use. Each change of the credentials replaces them.
 struct Current {
-    /// The certificates that this node shows.
+    /// The certificate chain that this node presents.
     shown: Vec<CertificateDer<'static>>,
     verifier: Arc<PeerVerifier>,
     peer_port: Arc<ServerConfig>,
@@ -49,14 +49,16 @@ struct Current {
 /// The accepted tokens.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Tokens {
+    /// From the file `token`: they give access to all data.
     data: Vec<String>,
+    /// From the file `admin-token`: they give access to everything.
     admin: Vec<String>,
-    /// Likely mistakes in the files. They are logged whenever the keys change.
+    /// Likely mistakes in the files. They are logged whenever the credentials change.
     warnings: Vec<String>,
 }
 
 impl NodeKeys {
-    /// Reads a directory of keys, and follows its changes until the last clone is dropped.
+    /// Reads a directory of credentials, and follows its changes until the last clone is dropped.
     ///
     /// # Errors
     /// `Invalid` if a file is missing or unreadable, or the files do not fit together.
@@ -90,17 +92,18 @@ impl NodeKeys {
         self.0.borrow().to_peers.clone()
     }
 
-    /// Whether these are the certificates of a node.
+    /// Whether a certificate chain belongs to a node of this cluster.
     pub fn admit(&self, chain: &[CertificateDer<'_>]) -> bool {
         self.0.borrow().verifier.admits(chain)
     }
 
-    /// Returns once another node with these certificates would be refused.
+    /// Waits until a node with this certificate chain would be refused, because the chain has
+    /// expired or its CA is no longer trusted.
     pub async fn refuse(self, chain: Vec<CertificateDer<'static>>) {
         self.until_not(|verifier| verifier.admits(&chain)).await;
     }
 
-    /// Returns once a client with these certificates would be refused.
+    /// Waits until a client with this certificate chain would be refused.
     pub async fn refuse_client(self, chain: Vec<CertificateDer<'static>>) {
         self.until_not(|verifier| verifier.admits_client(&chain)).await;
     }
@@ -137,7 +140,7 @@ impl NodeKeys {
         }
     }
 
-    /// Calls `take` with the accepted tokens for data and for everything, now and at each change.
+    /// Calls `take` with the accepted data tokens and admin tokens, now and at each change.
     pub fn follow_tokens(&self, take: impl Fn(&[String], &[String]) + Send + 'static) {
         let mut keys = self.0.clone();
         let mut last = keys.borrow_and_update().tokens.clone();
@@ -175,7 +178,7 @@ impl Current {
     }
 }
 
-/// Reads a directory of keys. Blocks.
+/// Reads the CA certificates, this node's certificate and key, and the tokens. Blocks.
 fn read(dir: &Path) -> Result<(Vec<CertificateDer<'static>>, Identity, Tokens), String> {
     let files = Dir(dir);
     let read = || {
@@ -189,7 +192,7 @@ fn read(dir: &Path) -> Result<(Vec<CertificateDer<'static>>, Identity, Tokens), 
     read().map_err(|error: ClientError| error.to_string())
 }
 
-/// Reads the directory again and again. Files that cannot be used change nothing.
+/// Reads the directory periodically, and publishes each change. Invalid files change nothing.
 async fn follow(dir: std::path::PathBuf, mut rotation: Rotation, publish: watch::Sender<Current>) {
     let mut reads = interval(READ_INTERVAL);
     reads.tick().await;

@@ -3,9 +3,9 @@
 //! # Purpose
 //! New files reach the nodes minutes apart. Two nodes must never refuse each other meanwhile. So:
 //!
-//! - A new authority is trusted at once.
-//! - An authority that was taken away is trusted for ten more minutes.
-//! - A certificate of a new authority is shown only after five minutes, when all others know it.
+//! - A new CA (authority) is trusted at once.
+//! - A removed CA is trusted for ten more minutes.
+//! - A certificate from a new CA is presented only after five minutes, when all nodes trust the CA.
 //!
 //! # Not here
 //! Reading the files (`files`), and the clock.
@@ -22,7 +22,7 @@ const TRUST_AFTER_REMOVAL: Duration = Duration::from_secs(10 * 60);
 /// How long it may take until all nodes have read the same files.
 const SPREAD: Duration = Duration::from_secs(5 * 60);
 
-/// The keys in use.
+/// The CAs that this node trusts, and the certificate and private key that it presents.
 pub(super) struct Rotation {
     authorities: Vec<Authority>,
     shown: Identity,
@@ -30,14 +30,14 @@ pub(super) struct Rotation {
 
 struct Authority {
     certificate: CertificateDer<'static>,
-    /// When it was first seen; `None` if that was at the start.
+    /// When the CA first appeared in the files; `None` if it was there at startup.
     since: Option<Instant>,
-    /// When it was taken away.
+    /// When the CA disappeared from the files.
     removed: Option<Instant>,
 }
 
 impl Rotation {
-    /// Starts with these keys.
+    /// Starts with these credentials.
     ///
     /// # Errors
     /// If they do not fit together.
@@ -50,7 +50,7 @@ impl Rotation {
         Ok(Self { authorities: authorities.into_iter().map(known).collect(), shown: identity })
     }
 
-    /// Takes over new files. Returns whether the keys in use have changed.
+    /// Takes the present content of the files. Returns whether the credentials in use have changed.
     ///
     /// # Errors
     /// If the files do not fit together. Nothing changes then.
@@ -83,7 +83,7 @@ impl Rotation {
         Ok(changed)
     }
 
-    /// Whether all nodes must know an authority of this certificate by now.
+    /// Whether a CA of this certificate has been known for so long that all nodes trust it.
     fn is_known_to_all(&self, identity: &Identity, now: Instant) -> bool {
         self.authorities.iter().any(|known| {
             known.since.is_none_or(|since| now.duration_since(since) >= SPREAD)
@@ -96,7 +96,7 @@ impl Rotation {
         self.authorities.iter().map(|known| known.certificate.clone()).collect()
     }
 
-    /// The certificate to show.
+    /// The certificate to present, with its private key.
     pub(super) fn shown(&self) -> &Identity {
         &self.shown
     }

@@ -34,7 +34,7 @@ type Error = tokio_rustls::rustls::Error;
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-/// Certificates that are valid for longer count as this.
+/// The upper bound of `days_left`.
 const MOST_DAYS: u64 = 365;
 
 /// Checks that a certificate belongs to its key, and that one of the authorities has signed it.
@@ -53,8 +53,8 @@ pub(super) fn check(
     check().map_err(|error| explained(&error))
 }
 
-/// What is wrong with the files, and what to do about it. Says the same at any time, so that it is
-/// logged once.
+/// Says what is wrong with the files, and what to do about it. The text omits the present time,
+/// because the caller logs an error again whenever its text changes.
 fn explained(error: &Error) -> String {
     let day = |time: &UnixTime| {
         let time = UNIX_EPOCH + Duration::from_secs(time.as_secs());
@@ -132,7 +132,7 @@ pub(super) fn peer_port(
     Ok(Arc::new(config))
 }
 
-/// For the client port. Clients may show a certificate of an authority, or only a token.
+/// For the client port. A client certificate is optional, because a client may have only a token.
 pub(super) fn client_port(
     identity: &Identity,
     authorities: &[CertificateDer<'static>],
@@ -163,10 +163,11 @@ pub(super) fn to_peers(
     Ok(ClientTls { config: Arc::new(config), name: cluster_name(identity)? })
 }
 
-/// Lets in who has a certificate for the cluster's name, for both ends of a connection.
+/// Accepts a certificate only if it has the cluster's name, and is valid both for a TLS client and
+/// for a TLS server.
 ///
-/// The authority may have signed others, such as clients or another cluster. The name tells them
-/// apart.
+/// The CA may also have signed the certificates of clients, or of another cluster. The name tells
+/// them apart.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     as_client: Arc<dyn ClientCertVerifier>,
@@ -192,19 +193,19 @@ impl PeerVerifier {
         })
     }
 
-    /// Whether a node that shows these certificates gets in.
+    /// Whether this certificate chain is valid for a node.
     pub(super) fn admits(&self, chain: &[CertificateDer<'_>]) -> bool {
         let [certificate, intermediates @ ..] = chain else { return false };
         self.check(certificate, intermediates, UnixTime::now()).is_ok()
     }
 
-    /// Whether a client that shows these certificates gets in.
+    /// Whether this certificate chain is valid for a client, which may have any name.
     pub(super) fn admits_client(&self, chain: &[CertificateDer<'_>]) -> bool {
         let [certificate, intermediates @ ..] = chain else { return false };
         self.as_client.verify_client_cert(certificate, intermediates, UnixTime::now()).is_ok()
     }
 
-    /// For how many days after `now` these certificates get in: [`MOST_DAYS`] at most.
+    /// For how many days after `now` this chain is valid for a node: [`MOST_DAYS`] at most.
     pub(super) fn days_left(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> usize {
         let [certificate, intermediates @ ..] = chain else { return 0 };
         Vec::from_iter(1..=MOST_DAYS).partition_point(|days| {
@@ -221,6 +222,7 @@ impl PeerVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         self.as_client.verify_client_cert(certificate, intermediates, now)?;
+        // No OCSP response.
         let none = &[];
         self.as_server.verify_server_cert(certificate, intermediates, &self.name, none, now)?;
         Ok(())

@@ -1,4 +1,6 @@
-//! The client of the Kubernetes API server.
+//! Implements `Kubernetes` on the API server: reads the StatefulSet, and maintains two ConfigMaps.
+//! `NAME-cluster` is the *bootstrap record*, which holds the cluster's id, and `NAME-shards` lists
+//! the shards in use.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -80,7 +82,7 @@ impl Api {
         Self { name, client: Client::default() }
     }
 
-    /// Creates a client that sends its requests so.
+    /// Creates a client that sends its requests through `client`.
     #[cfg(test)]
     pub(super) fn with(name: ObjectName, client: Client) -> Self {
         Self { name, client }
@@ -108,8 +110,8 @@ impl Api {
         format!("{}/{}", self.config_maps(), self.bootstrap_record_name())
     }
 
-    /// What the bootstrap record says about its owner. No `blockOwnerDeletion`, because that needs
-    /// a permission on the owner's finalizers.
+    /// The `ownerReferences` of the bootstrap record. No `blockOwnerDeletion`, because that needs a
+    /// permission on the owner's finalizers.
     fn owned_by(&self, owner: &StatefulSet) -> Value {
         json!([{
             "apiVersion": "apps/v1",

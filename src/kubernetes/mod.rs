@@ -1,5 +1,5 @@
 //! The Kubernetes API, as far as Larder needs it: the desired number of pods in its StatefulSet,
-//! the bootstrap record, the note of the shards in use, and the Secret with the keys.
+//! the bootstrap record, the ConfigMap of the shards in use, and the Secret with the credentials.
 //!
 //! The *bootstrap record* is a ConfigMap called `NAME-cluster`. It holds the id of the cluster that
 //! runs in the StatefulSet `NAME`, which owns it, so both are deleted together. A seed with an
@@ -8,10 +8,11 @@
 //! # Invariants
 //! * A node leaves its cluster only if the API server said so: [`leaving`] needs an answer, and an
 //!   error is not an answer.
-//! * The bootstrap record and the Secret are created once. Later only the record's owner changes,
-//!   because operators replace a StatefulSet to enlarge its volumes.
-//! * Every request ends within [`CALL_TIMEOUT`]. Only callers that would not ask again have it
-//!   repeated if it fails (`rest`).
+//! * The bootstrap record and the Secret are created once. Later the record only changes its owner,
+//!   because operators replace a StatefulSet to enlarge its volumes. The Secret only has its
+//!   `password` added or corrected.
+//! * Every request ends within [`CALL_TIMEOUT`]. A failed request is retried only for callers that
+//!   would not ask again themselves (`rest`).
 //!
 //! # Flow
 //! `cluster` and `cmd::prestop` use the trait [`Kubernetes`]. [`Api`] implements it with HTTPS
@@ -22,7 +23,7 @@
 //! # Not here
 //! The decisions that follow from an answer (`cluster`, `cmd`), and the permissions. The chart
 //! grants them: read these three objects, create ConfigMaps and Secrets in the namespace, and patch
-//! the bootstrap record and the note.
+//! both ConfigMaps and the Secret.
 
 mod account;
 mod api;

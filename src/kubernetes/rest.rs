@@ -130,6 +130,8 @@ impl Client {
         let account = self.account.clone().map_or_else(Account::from_environment, Ok)?;
         let (end, mut pause) = (Instant::now() + self.patience, FIRST_PAUSE);
         loop {
+            // `wait` is `None` if the answer is final. Otherwise it holds the pause that the API
+            // server asks for, if any.
             let (answer, wait) = match attempt(&account, &method, path, body.clone()).await {
                 Ok(Answer { status, headers, body }) => {
                     let wait = may_pass(status).then(|| retry_after(&headers));
@@ -163,7 +165,7 @@ fn refusal(status: StatusCode, body: &[u8]) -> ApiError {
     }
 }
 
-/// Whether the same request may succeed later.
+/// Whether a failure is transient, so that the same request may succeed later.
 fn may_pass(status: StatusCode) -> bool {
     status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error()
 }
@@ -187,6 +189,7 @@ enum Failure {
     Passing(ApiError),
 }
 
+/// Sends a request once, within `CALL_TIMEOUT`.
 async fn attempt(
     account: &Account,
     method: &Method,
@@ -196,6 +199,7 @@ async fn attempt(
     timeout(CALL_TIMEOUT, exchange(account, method, path, body))
         .await
         .unwrap_or_else(|_| Err(format!("no response within {CALL_TIMEOUT:?}").into()))
+        // Only the service account's files cause an `ApiError` here.
         .map_err(|error| match error.downcast::<ApiError>() {
             Ok(error) => Failure::Final(*error),
             Err(error) => Failure::Passing(ApiError::Unreachable(format!(

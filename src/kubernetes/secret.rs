@@ -1,4 +1,4 @@
-//! The Secret with the keys of a cluster.
+//! The Kubernetes Secret with the credentials of a cluster.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -10,10 +10,11 @@ use serde_json::json;
 use super::{ApiError, ObjectName, rest::Client};
 use crate::credentials::KeyFiles;
 
-/// A place for the keys that all nodes share.
+/// Storage for the credentials that all nodes share.
 #[async_trait]
 pub trait KeysSecret: Send + Sync + fmt::Debug {
-    /// Reads the keys, if there are any. Adds the password to those of earlier releases.
+    /// Reads the credentials, if the Secret exists. Adds the file `password` to the Secret if it
+    /// lacks that, as those of earlier releases do.
     ///
     /// # Errors
     /// The request failed or was denied, or the Secret holds no text.
@@ -26,12 +27,12 @@ pub trait KeysSecret: Send + Sync + fmt::Debug {
     async fn create(&self, keys: &KeyFiles) -> Result<(), ApiError>;
 }
 
-/// A Secret in Kubernetes. No other object owns it, so the keys remain when the cluster is deleted,
-/// like its volumes. A new cluster of that name uses both again.
+/// A Secret in Kubernetes. No other object owns it, so the credentials remain when the cluster is
+/// deleted, like its volumes. A new cluster of that name uses both again.
 #[derive(Debug)]
 pub struct Secret {
     name: ObjectName,
-    /// Without patience: `server` itself repeats what fails.
+    /// Does not retry: `server` itself repeats a failed request.
     client: Client,
 }
 

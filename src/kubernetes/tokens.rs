@@ -37,7 +37,7 @@ const MAX_TOKEN_BYTES: usize = 8 * 1024;
 /// How long a failed request for the keys is repeated. Until they are known, no token counts.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What a token is checked against.
+/// The API server as the issuer of tokens: its name, and its public signing keys.
 #[derive(Debug, Clone, Default)]
 pub struct Issuer {
     name: String,
@@ -64,7 +64,7 @@ enum Material {
     Unusable(String),
 }
 
-/// The API server's description of itself.
+/// The API server's OpenID configuration.
 #[derive(Deserialize)]
 struct Discovery {
     issuer: String,
@@ -198,7 +198,7 @@ impl Issuer {
     }
 }
 
-/// The signed text of a token, its signature, and what both parts of the text say.
+/// Splits a JWT into its signed text, its signature, and the decoded header and claims.
 fn parts(token: &[u8]) -> Option<(&[u8], Vec<u8>, Header, Claims)> {
     let token = std::str::from_utf8(token).ok().filter(|token| token.len() <= MAX_TOKEN_BYTES)?;
     let (signed, signature) = token.rsplit_once('.')?;
@@ -215,6 +215,7 @@ impl PublicKey {
     fn read(self) -> Key {
         let bytes = |text: Option<String>| URL_SAFE_NO_PAD.decode(text?).ok();
         let kind = format!("a key of type {}", [&*self.kty, &*self.crv].join(" ").trim());
+        // The byte 4 marks an uncompressed point (SEC 1).
         let point = || Some([&[4][..], &bytes(self.x)?, &bytes(self.y)?].concat());
         let material = match (&*self.kty, &*self.crv) {
             ("RSA", _) => bytes(self.n).zip(bytes(self.e)).map(|(n, e)| Material::Rsa { n, e }),

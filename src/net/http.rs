@@ -1,4 +1,8 @@
-//! HTTP on a port's connections, in either version.
+//! The traits by which a port serves its connections, and their implementation with hyper.
+//!
+//! A `Protocol` turns an accepted socket into a future, and a `Handler` answers the requests of an
+//! HTTP protocol. `Http1` and `Http2` join the two. They wrap each response, so that admission
+//! control sees which requests are in progress, and which data the client has not read.
 
 use std::{
     convert::{Infallible, identity},
@@ -24,11 +28,12 @@ use hyper::{
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 
-/// The most cancelled requests that a connection may bring before the node has looked at them.
+/// The most requests that a client may send and cancel before the node has accepted them.
 ///
-/// Beyond it, h2 ends the connection with all its calls. A cancelled request does not count as a
+/// Beyond that, h2 ends the connection with all its calls. A cancelled request does not count as a
 /// concurrent stream, so while a node is busy, clients with short deadlines leave any number. tokio
-/// reads at most 1 MiB before the node looks at them, and each takes at least some 64 bytes.
+/// reads at most 1 MiB before the node accepts requests again, and each takes at least some 64
+/// bytes.
 pub(super) const CANCELLED_REQUESTS: usize = 16 * 1024;
 
 /// HTTP/2 with fixed windows, for the members of a cluster.
@@ -79,12 +84,12 @@ pub trait Protocol: Send + Sync + 'static {
         connection: &Arc<Connection>,
     ) -> Self::Connection<'a>;
 
-    /// What a client reads that does not speak TLS where it must.
+    /// The bytes to send to a client that connects without TLS although the port requires it.
     fn needs_tls(&self) -> &'static [u8] {
         b""
     }
 
-    /// Counts a client that is refused before its first byte, and returns what it reads.
+    /// Counts a connection that is refused before its first byte, and returns the bytes to send.
     fn refuse(&self) -> &'static [u8] {
         b""
     }
@@ -98,9 +103,9 @@ pub trait Protocol: Send + Sync + 'static {
     fn finish(&self, connection: Pin<&mut Self::Connection<'_>>);
 }
 
-/// One version of HTTP.
+/// A `Protocol` for one version of HTTP.
 pub struct Http<B, H> {
-    /// How to speak it.
+    /// hyper's settings for a connection.
     pub builder: B,
     /// Answers the requests.
     pub handler: Arc<H>,
@@ -111,8 +116,8 @@ pub type Http1<H> = Http<http1::Builder, H>;
 /// HTTP/2.
 pub type Http2<H> = Http<http2::Builder<InPlace>, H>;
 
-/// hyper's two versions have the same functions, but no trait for them. `$task` makes hyper's
-/// connection a task, and `$inner` returns it from there.
+/// Implements `Protocol` for one version: hyper's two versions have the same functions, but no
+/// common trait. `$task` wraps hyper's connection into `$connection`, and `$inner` unwraps it.
 macro_rules! speak {
     ($version:ident, $connection:ty, $task:expr, $inner:expr) => {
         impl<H: Handler> Protocol for $version<H> {
@@ -155,7 +160,7 @@ speak!(
     OneTask::connection
 );
 
-/// The requests of one connection.
+/// hyper's service for one connection: passes each request to the handler.
 pub struct Requests<H> {
     handler: Arc<H>,
     connection: Arc<Connection>,

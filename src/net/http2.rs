@@ -1,4 +1,8 @@
 //! HTTP/2 for clients, directly on h2. hyper cannot change the [`windows`] of an open connection.
+//!
+//! A `Session` drives one connection: it accepts requests, adjusts the windows, and keeps small
+//! DATA frames from piling up in h2 (`small_frames`). `respond` sends each response, in the
+//! connection's own task.
 
 mod body;
 mod inbox;
@@ -39,7 +43,7 @@ use crate::admission::{Connection, Footprint, InProgress};
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// The most bytes of headers in a request.
 const MAX_HEADER_BYTES: u32 = 16 * 1024;
-/// A stream makes its next message only while less than this waits for the socket.
+/// A stream sends its next data only while less than this waits for the socket.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 type Io<'a> = CoalescingWriter<Socket<'a>>;
@@ -49,16 +53,18 @@ type H2<'a> = h2::server::Connection<Io<'a>, Bytes>;
 pub struct ClientHttp2<H> {
     builder: Builder,
     handler: Arc<H>,
+    /// Limits how many connections of the port have wide windows.
     grants: windows::Grants,
 }
 
 impl<H> ClientHttp2<H> {
-    /// Allows each connection so many concurrent streams.
+    /// Allows each connection `streams` concurrent streams.
     pub fn new(handler: H, streams: u32) -> Self {
         let mut builder = Builder::new();
         builder
             .initial_connection_window_size(windows::CONNECTION_BYTES)
-            // `small_frames` bounds these frames. h2 would also count those that it has discarded.
+            // `small_frames` bounds the small DATA frames instead. h2's own budget would also count
+            // the frames that it has discarded.
             .data_frame_budget(usize::MAX)
             .max_concurrent_streams(streams)
             .max_header_list_size(MAX_HEADER_BYTES)
@@ -125,12 +131,15 @@ pub struct Session<'a, H> {
     handler: Arc<H>,
     connection: Arc<Connection>,
     windows: Windows,
+    /// Closed while h2 must not read, because it holds too many small frames.
     gate: GateLatch,
+    /// The requests that are still arriving, into which those frames are moved.
     bodies: OpenBodies,
+    /// Times the pings, and the expiry of wide windows.
     ticks: Interval,
-    /// Whether GOAWAY is due.
+    /// Whether a graceful shutdown (GOAWAY) is to begin at the next poll.
     must_finish: bool,
-    /// Whether its last GOAWAY is on its way.
+    /// Whether the connection is being closed abruptly, to free its buffers.
     has_ended: bool,
     _opened: Box<dyn Send + Sync>,
 }
@@ -175,6 +184,8 @@ impl<H: Handler<RequestBody>> Future for Session<'_, H> {
                 let answer = this.handler.answer(request, &this.connection);
                 InPlace.execute(respond(answer, sender, progress).map(drop));
             }
+            // h2 has no further request. Each of the next three steps may give it new work, so the
+            // loop polls it again after any of them.
             let streams = this.gate.open();
             if !streams.is_empty() {
                 this.bodies.drain(&streams);

@@ -6,9 +6,14 @@
 //! task here: it reads every request that has arrived, answers them, and writes the answers at
 //! once.
 //!
+//! # Flow
+//! The task has two *parts*, each with a waker of its own: the connection, and the futures that
+//! answer its requests. A wake-up marks its part as *due*. Each *round* polls the parts that are
+//! due.
+//!
 //! # Invariants
-//! - Only what happens elsewhere wakes the task. What its parts tell each other is done before it
-//!   sleeps.
+//! - Only an outside event wakes the task. If one part wakes the other, the next round polls that
+//!   part before the task sleeps.
 //! - The answers of a connection end with it. A panic ends only the answer in which it happens.
 
 use std::{
@@ -28,12 +33,13 @@ use std::{
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered, task::AtomicWaker};
 use hyper::rt::Executor;
 
-/// How often the task looks for more to do before other tasks get their turn.
+/// The most rounds in one poll of the task. Then the task yields to other tasks.
 const MAX_ROUNDS: usize = 4;
 /// The most answers that are finished in a round. They are written before the next ones, so a
 /// client that sends many requests at once delays others only for a moment.
 const MAX_ANSWERS: usize = 32;
 
+/// The future that handles one request and sends its response.
 type Answer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 thread_local! {
@@ -41,7 +47,8 @@ thread_local! {
     static BEGUN: RefCell<Vec<Answer>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Lets the task of a connection answer its requests, too. Only ports of this module use it.
+/// An executor that spawns nothing: it hands each answer to the `OneTask` that is polling the
+/// connection. Only ports of this module use it.
 #[derive(Debug, Clone, Copy)]
 pub struct InPlace;
 
@@ -64,7 +71,7 @@ pub struct OneTask<C> {
     wakes_answers: Waker,
 }
 
-/// What the task has to do.
+/// The parts that the task must poll, and the task's waker.
 struct Due {
     /// [`CONNECTION`], [`ANSWERS`] and [`RUNNING`].
     parts: AtomicU8,
@@ -87,6 +94,7 @@ impl<const PART: u8> Wake for PartWaker<PART> {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        // With any bit set, the task is running or has been woken already.
         if self.0.parts.fetch_or(PART, AcqRel) == 0 {
             self.0.task.wake();
         }
@@ -136,14 +144,17 @@ impl<C: Future + Unpin> Future for OneTask<C> {
             if due & ANSWERS != 0 {
                 let mut cx = Context::from_waker(&this.wakes_answers);
                 let mut finish = || this.answers.poll_next_unpin(&mut cx) == Poll::Ready(Some(()));
+                // At the limit, more answers may be ready, so they stay due.
                 if (0..MAX_ANSWERS).all(|_| finish()) {
                     parts.fetch_or(ANSWERS, AcqRel);
                 }
             }
+            // Sleep only if no part became due during this round.
             if parts.compare_exchange(RUNNING, 0, AcqRel, Relaxed).is_ok() {
                 return Poll::Pending;
             }
         }
+        // Work remains after the last round: yield, and ask to be polled again.
         parts.fetch_and(!RUNNING, AcqRel);
         cx.waker().wake_by_ref();
         Poll::Pending

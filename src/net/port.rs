@@ -1,8 +1,14 @@
-//! A port: accepts connections, and ends them in order.
+//! A listening port: accepts connections, negotiates TLS, runs a protocol on each connection, and
+//! closes it gracefully.
 //!
 //! The caller owns the socket and the stop signal. At the shutdown the port accepts no more
 //! connections, sends GOAWAY on the open ones, finishes the requests in flight, and lets the
 //! clients read the answers (`linger`). All of this takes at most [`Options::drain`].
+//!
+//! # Terms
+//! `admission` decides when a single connection must go. A connection that *ends* finishes its
+//! requests in flight first. A connection that is *cut off* closes at once. A *refused* connection
+//! has lost its slot before its first request, so none of its requests runs.
 
 use std::{future::pending, io, pin::pin, sync::Arc, time::Duration};
 
@@ -23,19 +29,23 @@ use super::{
 };
 use crate::admission::{Connection, Connections, Footprint, PortGroup, ReceiveQueues, socket};
 
-/// How long a client may take to agree on TLS. Its first byte may take any time, because pools of
-/// clients open connections that they need later. At the limit, such a connection gives way.
+/// How long the TLS handshake may take. The client's first byte may take any time, because pools
+/// open connections that they need later. At the port's connection limit, such a silent connection
+/// is closed for a new one.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection that gives way to another one may take to finish its requests.
+/// How long a connection that must end, usually to make room for another, may take to finish its
+/// requests.
 const GIVE_WAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same on a node that is cut off, and for a connection that is retired. Its requests end at
-/// their deadlines, and a Redis client that gets no reply may repeat a write.
+/// The timeout instead if a connection ends because the node has no quorum (`is_sent_away`), or
+/// only to free its buffers (`is_retired`). It is long, because requests end at their own
+/// deadlines, and a Redis client that gets no reply may repeat a write.
 const SENT_AWAY_TIMEOUT: Duration = Duration::from_secs(120);
-/// After this time without data, the kernel asks whether the client is still there. Load balancers
-/// forget connections that are silent for longer than some four minutes.
+/// The idle time before the first TCP keepalive probe. Load balancers forget connections that are
+/// silent for longer than some four minutes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// The pause between two such questions, and how many may stay without an answer.
+/// The interval between two keepalive probes.
 const KEEPALIVE_PAUSE: Duration = Duration::from_secs(20);
+/// The number of unanswered probes after which the kernel closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
 /// The pause after a failed accept, which usually means that the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -61,6 +71,7 @@ pub async fn serve<P: Protocol>(
     protocol: P,
     shutdown: impl Future<Output = ()>,
 ) {
+    // The memory that one connection costs. Only ports for clients have a footprint.
     let footprint = P::FOOTPRINT.map(|footprint| footprint.with_tls(options.tls.is_some()));
     let port = Connections::new(options.connections, footprint, &options.group);
     let options = Arc::new(options);
@@ -153,6 +164,7 @@ async fn serve_connection<P: Protocol>(
             if P::FOOTPRINT.is_some() {
                 Footprint::bound_tls(&mut stream);
             }
+            // On a TLS port that also allows plain text, count this connection if it has no TLS.
             let plaintext = options.tls.as_ref().and_then(|tls| tls.plaintext.as_ref());
             let _counted = plaintext.filter(|_| !connection.has_tls()).map(|count| count());
             let mut open = Open { stream: &mut stream, connection, is_done: false };
@@ -173,11 +185,12 @@ async fn serve_connection<P: Protocol>(
     }
 }
 
-/// A socket that is reset if it is cut off with a full send queue. After a plain close, the kernel
-/// would keep that queue for minutes.
+/// A guard that resets the socket if the connection is cut off with a full send queue. After a
+/// plain close, the kernel would keep that queue for minutes.
 struct Open<'a> {
     stream: &'a mut Stream,
     connection: &'a Connection,
+    /// Whether the protocol has ended normally, and was not cut off.
     is_done: bool,
 }
 
@@ -200,7 +213,7 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Why a connection does not begin.
+/// Why TLS negotiation has failed.
 enum Refused {
     /// The client does not speak TLS, and the port does.
     NeedsTls(TcpStream),
@@ -213,7 +226,8 @@ impl<E: Into<io::Error>> From<E> for Refused {
     }
 }
 
-/// Speaks TLS if the client does.
+/// Runs the TLS handshake if the first byte starts one. Otherwise returns the plain stream, if the
+/// port allows plain text.
 async fn begin(
     stream: TcpStream,
     first_byte: u8,
@@ -231,20 +245,23 @@ async fn begin(
     }
 }
 
-/// Serves requests until the connection ends. Returns the time at which it must be closed.
+/// Serves requests until the connection ends, and then drains the requests in flight. Returns the
+/// deadline for closing the socket.
 async fn speak(
     stream: &mut Stream,
     protocol: &impl Protocol,
     connection: &Arc<Connection>,
     options: &Options,
 ) -> Instant {
+    // Ready once the client's certificate is no longer trusted.
     let refused = options.tls.as_ref().map(|tls| tls.refused(stream));
     let mut http = pin!(protocol.connection(stream, connection));
-    // The connections of one moment must not all return together.
+    // With jitter, so that clients that connected together do not all reconnect together.
     let age = protocol.max_age().map(|age| time::sleep(age.mul_f64(rand::random_range(0.9..1.1))));
     let age = age.map(|age| Box::pin(age).fuse());
     let (mut refused, mut age) = (OptionFuture::from(refused), OptionFuture::from(age));
     let mut is_trusted = true;
+    // The protocol's result, or `None` if this node ends the connection.
     let mut ended = loop {
         tokio::select! {
             ended = &mut http => break Some(ended),
@@ -268,6 +285,7 @@ async fn speak(
         false => GIVE_WAY_TIMEOUT,
     };
     let deadline = Instant::now() + patience;
+    // Drain. A shutdown of the port or a distrusted certificate can shorten the wait.
     if ended.is_none() {
         protocol.finish(http.as_mut());
         let drained = async {
@@ -275,6 +293,7 @@ async fn speak(
             time::sleep(options.drain).await;
         };
         let distrusted = async {
+            // `None` means a port without TLS, which never distrusts a client.
             if is_trusted && refused.await.is_none() {
                 pending::<()>().await;
             }

@@ -1,7 +1,7 @@
-//! A client's connection to a server that speaks the protocol of Redis, version 2.
+//! A client's connection to a server that speaks RESP2, the protocol of Redis.
 //!
-//! The caller sees a reply where it arrived, without a copy, so that a measurement of the server
-//! includes little of the client.
+//! The caller sees each reply in the read buffer, without a copy, so that a benchmark of the server
+//! measures little of the client.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -18,23 +18,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Stream;
 
-/// What a connection reads at once, at least.
+/// The least free space in the input buffer before a read.
 const READ_BYTES: usize = 16 * 1024;
 /// No line of the protocol is longer: it has a length, a number, a status or an error.
 const MAX_LINE_BYTES: usize = 64 * 1024;
-/// The end of a line, and of a text.
+/// The end of a line, and of a bulk string.
 const END: &[u8] = b"\r\n";
 
 /// A reply. The elements of an array follow as replies of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedisReply<'a> {
-    /// A text, a status or a number.
+    /// A bulk string, a simple string, or the digits of an integer.
     Text(&'a [u8]),
-    /// The length of a text that this connection refuses to keep.
+    /// The length of a bulk string above the connection's limit. Its bytes are discarded.
     TooLong(usize),
-    /// There is no such value.
+    /// A null bulk string or a null array.
     Missing,
-    /// So many replies follow.
+    /// The header of an array: the number of elements that follow.
     Array(usize),
     /// An error, which begins with its kind.
     Error(&'a [u8]),
@@ -46,8 +46,9 @@ pub struct RedisConnection {
     input: BytesMut,
     /// Requests that are not sent yet.
     output: BytesMut,
+    /// The most bytes of a bulk string that is kept.
     longest: usize,
-    /// The bytes of a refused text that have not arrived yet.
+    /// The bytes of a too long bulk string that are still to be discarded.
     refused: usize,
 }
 
@@ -58,7 +59,7 @@ impl RedisConnection {
         Self { stream, input, output, longest: usize::MAX, refused: 0 }
     }
 
-    /// Refuses texts that are longer than this, so that no reply takes much memory.
+    /// Discards bulk strings of more than `longest` bytes, so that no reply takes much memory.
     #[must_use]
     pub fn with_longest_text(self, longest: usize) -> Self {
         Self { longest, ..self }
@@ -102,8 +103,8 @@ impl RedisConnection {
         Ok(Some(result))
     }
 
-    /// Sends requests until replies arrive. It does both at once, because a server may stop reading
-    /// from a client that does not read.
+    /// Writes pending requests until some input arrives. It reads and writes at once, because a
+    /// server may stop reading from a client that does not read.
     async fn transfer(&mut self) -> io::Result<()> {
         let Self { stream, input, output, .. } = self;
         input.reserve(READ_BYTES);
@@ -125,7 +126,7 @@ impl RedisConnection {
     }
 }
 
-/// The first reply, and how many bytes it has. `None` if it is not complete.
+/// The number of bytes to consume, and the first reply. `None` if that reply is not complete.
 fn parse(input: &[u8], longest: usize) -> io::Result<Option<(usize, RedisReply<'_>)>> {
     let wrong = || io::Error::new(io::ErrorKind::InvalidData, "this is not the protocol of Redis");
     let Some(end) = input.iter().take(MAX_LINE_BYTES).position(|byte| *byte == b'\n') else {
@@ -155,7 +156,7 @@ fn parse(input: &[u8], longest: usize) -> io::Result<Option<(usize, RedisReply<'
     Ok(Some((after, reply)))
 }
 
-/// Adds a request in the protocol of Redis to others.
+/// Appends a command to `requests`, as a RESP array of bulk strings.
 pub fn redis_request(requests: &mut impl BufMut, words: &[&[u8]]) {
     let mut number = itoa::Buffer::new();
     let mut line = |mark, count: usize, requests: &mut _| {

@@ -1,4 +1,6 @@
-//! TLS of a port.
+//! The server side of TLS on a port: the handshake, and the checks of the client's certificate.
+//!
+//! A `Stream` is `Left` for plain TCP, and `Right` for TLS.
 
 use std::{future::pending, io, sync::Arc};
 
@@ -12,7 +14,8 @@ use webpki::EndEntityCert;
 
 use super::Stream;
 
-/// The first byte of a connection with TLS. No HTTP request begins with it.
+/// The record type of a TLS handshake, and so the first byte of a connection with TLS. No HTTP
+/// request begins with it.
 const HANDSHAKE: u8 = 0x16;
 
 /// The DNS names and URIs in the certificate that the other end has shown.
@@ -24,19 +27,21 @@ pub(super) fn names(stream: &Stream) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// Returns once these certificates would be refused.
+/// Takes a client's certificate chain, and returns a future that is ready once the port no longer
+/// trusts that chain.
 pub type Refusal =
     Arc<dyn Fn(Vec<CertificateDer<'static>>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Whether these certificates are those of a node.
+/// Whether a certificate chain belongs to a node, and not to a client.
 pub type IsNode = Arc<dyn Fn(&[CertificateDer<'_>]) -> bool + Send + Sync>;
 
-/// TLS of a port.
+/// The TLS settings of a port.
 #[derive(Clone)]
 pub struct PortTls {
     /// Returns the present certificate and rules. Called for each connection.
     pub config: Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>,
-    /// Accepts connections without TLS too, and counts each until the result is dropped.
+    /// If set, the port also accepts connections without TLS. The function counts such a connection
+    /// until the returned guard is dropped.
     pub plaintext: Option<Arc<dyn Fn() -> Box<dyn Send + Sync> + Send + Sync>>,
     /// Ends accepted connections whose certificates would be refused by now.
     pub refusal: Option<Refusal>,
@@ -50,7 +55,8 @@ impl PortTls {
         first == HANDSHAKE
     }
 
-    /// Returns once the other end's certificates would be refused, if it has shown any.
+    /// Ready once the client's certificates are no longer trusted. Never ready without client
+    /// certificates or without a `refusal`.
     pub(super) fn refused(&self, stream: &Stream) -> BoxFuture<'static, ()> {
         let shown = match stream {
             Stream::Right(tls) => tls.get_ref().1.peer_certificates(),

@@ -1,8 +1,9 @@
-//! Counts how often clients use each key, while somebody asks for that.
+//! Finds hot keys: counts how often clients use each key, while `larder hotkeys` takes a sample.
 //!
-//! A sample keeps a bounded table (Misra and Gries, "Finding repeated elements", 1982). A key that
-//! finds the table full takes one credit from all others, and those without any leave. So a key
-//! with more than a thousandth of all uses stays.
+//! A sample keeps a bounded table (Misra and Gries, "Finding repeated elements", 1982). Each use
+//! gives a key in the table one *credit*. A new key that finds the table full instead takes one
+//! credit from every key, and keys without credit leave. So a key with more than a thousandth of
+//! all uses stays, unless long keys fill the table first.
 
 use std::{
     cmp::Reverse,
@@ -14,8 +15,9 @@ use parking_lot::Mutex;
 
 /// How many samples a node takes at once.
 pub const MAX_KEY_SAMPLES: usize = 4;
-/// The most keys in a table, and their most bytes.
+/// The most keys in a table.
 const MOST_KEYS: usize = 1024;
+/// The most bytes of all keys in a table.
 const MOST_BYTES: usize = 256 * 1024;
 
 /// The samples in progress.
@@ -32,16 +34,20 @@ pub struct KeyUses {
     pub reads: u64,
     /// By writes.
     pub writes: u64,
+    /// The key leaves the table when this falls to 0.
     credit: u64,
 }
 
+/// The counts of one sample, which covers the keys with `prefix` in `keyspace`.
 #[derive(Debug, Default)]
 struct Table {
     /// `None` for `default`.
     keyspace: Option<String>,
     prefix: Vec<u8>,
+    /// The uses of all such keys, also of keys that are not in the table.
     uses: u64,
     keys: HashMap<Vec<u8>, KeyUses>,
+    /// The total length of the keys in `keys`.
     bytes: usize,
 }
 
@@ -85,7 +91,8 @@ impl KeySamples {
         }
     }
 
-    /// Begins a sample; `None` if there are too many. The last place is for administrators.
+    /// Begins a sample; `None` if all slots are taken. The last slot is reserved for
+    /// administrators.
     pub fn begin(
         &self,
         keyspace: Option<&str>,
@@ -105,11 +112,13 @@ impl KeySamples {
 /// A sample, which lasts until it is dropped.
 pub struct KeySample<'a> {
     all: &'a KeySamples,
+    /// The index of the sample's slot in `tables`.
     place: usize,
 }
 
 impl KeySample<'_> {
-    /// The number of all uses, and the keys with the most first.
+    /// Returns the number of all uses, and the keys, the hottest first. Call it only once: it also
+    /// resets the table's keyspace and prefix.
     pub fn take(&self) -> (u64, Vec<(Vec<u8>, KeyUses)>) {
         let table = self.all.tables.lock()[self.place].as_mut().map(std::mem::take);
         let Table { uses, keys, .. } = table.unwrap_or_default();

@@ -1,8 +1,9 @@
-//! Standard error and standard output, written by threads of their own.
+//! Output that never blocks its callers, because a thread of its own writes it. The log uses it for
+//! standard error.
 //!
-//! Writing to a full pipe, a hung log driver or a terminal after Ctrl-S blocks until that is read.
-//! A node must go on meanwhile, and SIGTERM must end it. So its threads only add to a bounded
-//! buffer, and drop what does not fit.
+//! Writing to a full pipe, a hung log driver or a terminal after Ctrl-S blocks until the output is
+//! read. A node must go on meanwhile, and SIGTERM must end it. So the node's threads only append to
+//! a bounded buffer, and drop each text that does not fit.
 
 use std::{
     io::{self, ErrorKind, Write},
@@ -20,7 +21,7 @@ const BUFFER_BYTES: usize = 1024 * 1024;
 /// The pause before another attempt to write to a full pipe whose owner has made it non-blocking.
 const FULL_PAUSE: Duration = Duration::from_millis(10);
 
-/// Where text goes without ever blocking its author.
+/// A handle to the buffer and its writer thread.
 #[derive(Debug, Clone)]
 pub(super) struct Output {
     shared: Arc<Shared>,
@@ -34,6 +35,7 @@ struct Shared {
     changed: Condvar,
 }
 
+/// The buffer that the writer thread has not taken yet.
 #[derive(Debug, Default)]
 struct Waiting {
     text: Vec<u8>,
@@ -77,13 +79,14 @@ impl Output {
         self.shared.changed.notify_all();
     }
 
-    /// Waits until everything is written, but not for longer than this.
+    /// Waits until the buffer is written, for at most `patience`.
     pub(super) fn flush(&self, patience: Duration) {
         let unwritten = |waiting: &mut Waiting| waiting.busy || !waiting.text.is_empty();
         self.shared.changed.wait_while_for(&mut self.shared.lock(), unwritten, patience);
     }
 }
 
+/// The writer thread: swaps the buffer for an empty one, and writes it without the lock.
 fn run(shared: &Shared, mut to: impl Write, on_loss: impl Fn(u64)) {
     let mut text = Vec::new();
     loop {
@@ -98,7 +101,7 @@ fn run(shared: &Shared, mut to: impl Write, on_loss: impl Fn(u64)) {
         text.clear();
         // A flood must not keep its memory for good.
         text.shrink_to(BUFFER_BYTES / 16);
-        // Without a reader, nobody can be told.
+        // After a failed write, a report of lost texts would be lost too. So the count stays.
         let lost = if written.is_ok() { mem::take(&mut shared.lock().lost) } else { 0 };
         if lost > 0 {
             on_loss(lost);

@@ -22,24 +22,25 @@ use super::metrics::{GaugeU64, Labels, OpenConnection, REQUEST_SECONDS, RequestK
 const FAILURES: [&str; 6] =
     ["MASTERDOWN", "CLUSTERDOWN", "OUTCOMEUNKNOWN", "LOADING", "TRYAGAIN", "OOM"];
 
-/// A way in which a command on data runs. A command that is handed on counts for each.
+/// How a data command was run (docs/design.md, "Routes"). A command that one route hands on to
+/// another may count for both.
 #[derive(Debug, Clone, Copy)]
 pub enum RedisRoute {
-    /// As operations: a read, or a write of the log.
+    /// As plain operations of the state machine: a read, or a write through the log.
     Log,
-    /// In a batch.
+    /// In a batch of transactions on the leader.
     Batch,
-    /// In a batch of the client's node.
+    /// In a batch of transactions that the client's node runs itself.
     LocalBatch,
-    /// On its own copy.
+    /// As a transaction on a snapshot of its own.
     Solo,
-    /// The same on another shard.
+    /// Solo, in a proxy session on another shard.
     Proxy,
-    /// In a batch, without a read of the function libraries.
+    /// An `FCALL` in a batch, without a linearizable read of the function libraries.
     CachedCall,
-    /// It has waited for a batch that might follow.
+    /// A plain command that was held back, so that it can join a batch that may follow.
     Held,
-    /// On a copy, after the log has refused it.
+    /// Solo, after the route of the log has handed the command on.
     HandedOn,
 }
 
@@ -71,7 +72,7 @@ pub struct RedisTraffic {
 }
 
 impl RedisTraffic {
-    /// Counts so many commands on a route.
+    /// Counts `commands` commands on a route.
     pub fn routed(&self, route: RedisRoute, commands: usize) {
         self.routes[route as usize].inc_by(commands as u64);
     }
@@ -85,7 +86,7 @@ impl RedisTraffic {
         }
     }
 
-    /// Counts so many commands, each of which took this long.
+    /// Records the latency `took` for each of `commands` commands.
     pub fn observe(&self, kind: RequestKind, took: Duration, commands: u64) {
         let [reads, writes, others] = &self.seconds;
         let BatchHistogram(counts) = match kind {
@@ -132,14 +133,16 @@ pub(super) fn redis_traffic(registry: &mut Registry) -> RedisTraffic {
     }
 }
 
-/// A histogram that takes many equal values at once. That of the library would take a lock for each
-/// command of a pipeline.
+/// A histogram that takes many equal values at once. The histogram of `prometheus_client` would
+/// take a lock for each command of a pipeline.
 #[derive(Debug, Clone, Default)]
 struct BatchHistogram(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
+    /// The count for each bound in `REQUEST_SECONDS`, and for `+Inf`. Not cumulative.
     buckets: [AtomicU64; REQUEST_SECONDS.len() + 1],
+    /// The sum of all values, in microseconds.
     micros: AtomicU64,
 }
 

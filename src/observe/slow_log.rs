@@ -12,13 +12,15 @@ use parking_lot::Mutex;
 
 use crate::time::{Clock, SystemClock, UnixMillis};
 
-/// The defaults of Redis.
+/// The default of Redis's `slowlog-log-slower-than`, in microseconds.
 const THRESHOLD_US: i64 = 10_000;
+/// The default of Redis's `slowlog-max-len`.
 const LENGTH: usize = 128;
-/// The highest length. Its entries take at most 5 MiB.
+/// The highest limit on the number of entries. A full log then takes at most 5 MiB.
 const MAX_LENGTH: usize = 1024;
-/// As in Redis, an entry has at most so many arguments, and so many bytes of each.
+/// The most arguments in an entry, as in Redis.
 const MAX_ARGUMENTS: usize = 32;
+/// The most bytes that an entry keeps of one argument, as in Redis.
 const MAX_ARGUMENT_BYTES: usize = 128;
 
 /// A request, and who has sent it.
@@ -75,6 +77,7 @@ pub struct SlowLog {
 #[derive(Debug)]
 struct Entries {
     newest_first: VecDeque<SlowEntry>,
+    /// The limit on the number of entries.
     length: usize,
     next_id: u64,
 }
@@ -112,7 +115,7 @@ impl SlowLog {
             .collect()
     }
 
-    /// Removes some entries.
+    /// Removes the entries whose requests match `is_meant`.
     pub fn remove(&self, is_meant: impl Fn(&SlowRequest) -> bool) {
         self.entries.lock().newest_first.retain(|one| !is_meant(&one.request));
     }

@@ -1,4 +1,4 @@
-//! The spans of a request, which show where it has waited.
+//! The OpenTelemetry spans of a request, which show where the request has waited.
 //!
 //! A protocol begins a trace with [`StepSpans::request`]. The layers below add a [`step`] wherever
 //! they wait. Many requests share a message to the leader and a log entry, so such work has several
@@ -34,9 +34,11 @@ use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 const TARGET: &str = "larder_request";
 const TRACEPARENT: &str = "traceparent";
 
+/// Whether the process exports spans.
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
 tokio::task_local! {
+    /// The parents of the steps that the current task begins.
     static CURRENT: Parents;
 }
 
@@ -55,12 +57,13 @@ where
         .with_filter(Targets::new().with_target(TARGET, LevelFilter::TRACE))
 }
 
-/// The sampled spans that wait for some work. Usually there are none.
+/// The spans of the sampled requests that wait for one piece of work. The work's steps become their
+/// children. Usually there are none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parents(Option<Arc<Vec<SpanContext>>>);
 
 impl Parents {
-    /// Those of the present task.
+    /// The parents that [`Self::scope`] has set for the current task.
     pub fn current() -> Self {
         if !IS_ON.load(Relaxed) {
             return Self::default();
@@ -77,7 +80,7 @@ impl Parents {
         Self::sampled([TraceContextPropagator::new().extract(&fields)])
     }
 
-    /// The parents of work that all of these share.
+    /// The union of `all`, for work that several requests share.
     pub fn join<'a>(all: impl IntoIterator<Item = &'a Self>) -> Self {
         if !IS_ON.load(Relaxed) {
             return Self::default();
@@ -98,7 +101,7 @@ impl Parents {
         self.0.as_deref().map_or(&[], Vec::as_slice)
     }
 
-    /// The `traceparent` for another node; empty if there is no span.
+    /// The `traceparent` of the first span, for another node; empty if there is no span.
     pub fn traceparent(&self) -> String {
         let Some(span) = self.spans().first() else { return String::new() };
         let (context, mut fields) = (context_of(span), HashMap::new());
@@ -121,7 +124,7 @@ impl Parents {
         }
     }
 
-    /// Whether no trace waits.
+    /// Whether there is no parent span, so the work is not traced.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -144,7 +147,7 @@ pub fn step(name: &'static str) -> StepSpans {
     Parents::current().step(name)
 }
 
-/// A span in each of some traces. They end when this is dropped.
+/// One step of work, as a span in the trace of each parent. The spans end when this is dropped.
 #[derive(Debug, Default)]
 #[must_use = "the spans end when the step is dropped"]
 pub struct StepSpans(Option<Box<[Span]>>);
@@ -171,7 +174,7 @@ impl StepSpans {
         self.0.iter().flatten()
     }
 
-    /// Gives it another name.
+    /// Renames the step's spans.
     pub fn rename(&self, name: &'static str) {
         self.spans().for_each(|span| span.context().span().update_name(name));
     }
@@ -187,7 +190,7 @@ impl StepSpans {
         self.spans().for_each(|span| span.set_attribute(attribute, value));
     }
 
-    /// Marks it as failed. The error's message stays out, because it may name a key.
+    /// Marks the step as failed. The error's message stays out, because it may name a key.
     pub fn fail(&self) {
         self.spans().for_each(|span| span.set_status(Status::error("")));
     }

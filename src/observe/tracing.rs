@@ -3,8 +3,8 @@
 //! Standard output is reserved for the output of commands.
 //!
 //! A thread writes the lines, so that a log without a reader never stops the node (`output`).
-//! That includes panics and the last words of a process. If the log goes to journald, each line has
-//! its priority.
+//! That includes panics and the error that ends the process. If the log goes to journald, each line
+//! starts with its syslog priority.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -33,9 +33,9 @@ use tracing_subscriber::{
 use super::{output::Output, spans};
 use crate::error::{Error, Result};
 
-/// How long the end of a process waits for a reader of its last lines.
+/// How long an exiting process waits until its last lines are written.
 const LAST_LINES: Duration = Duration::from_secs(2);
-/// What ended a process or a thread. It is logged at every level.
+/// The log target for the error that ends a process or a thread. No log level hides it.
 const FATAL: &str = "fatal";
 
 /// The thread that writes to standard error, once it has started.
@@ -117,6 +117,7 @@ pub fn parse_level(level: &str) -> Result<Targets> {
             return Err(invalid(format!("\"{directive}\" is unknown")));
         }
     }
+    // Defaults for the libraries that no directive names.
     let unnamed =
         |library: &&&str| !directives.iter().any(|d| d.split(['=', ':']).next() == Some(**library));
     let mut all: Vec<String> =
@@ -127,7 +128,7 @@ pub fn parse_level(level: &str) -> Result<Targets> {
         all.clear();
     }
     all.extend(SILENT.iter().filter(unnamed).map(|silent| format!("{silent}=off")));
-    // Who changed the cluster must be known at every level, and why a node ended.
+    // The audit log and fatal errors appear at every level.
     all.push("audit=info".to_owned());
     all.push(format!("{FATAL}=error"));
     for directive in &directives {
@@ -200,7 +201,8 @@ pub fn say(level: Level, line: &str) {
     Line(level).print(format!("{line}\n").as_bytes());
 }
 
-/// Logs why this process ends. Returns whether the log is JSON: other readers get a sentence.
+/// Logs why this process ends, but only if the log is JSON. Returns whether it has logged;
+/// otherwise the caller prints the error as text.
 pub fn last_words(why: &dyn fmt::Display) -> bool {
     let is_json = FORMAT.get() == Some(&LogFormat::Json);
     if is_json {
@@ -236,7 +238,7 @@ impl MakeWriter<'_> for Lines {
     }
 }
 
-/// An event of this level. It is written at once.
+/// The writer for one log event, with the event's level.
 struct Line(Level);
 
 impl Line {

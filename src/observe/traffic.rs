@@ -1,4 +1,4 @@
-//! Latencies of reads and writes, for the status page.
+//! Latencies of reads and writes, and the number of failed requests, for the status page.
 //!
 //! The histograms of [`Metrics`](super::Metrics) are for Prometheus, and their buckets cannot be
 //! read back. So each request is counted here once more, at the cost of one atomic addition.
@@ -11,7 +11,8 @@ use std::{
 
 use super::RequestKind;
 
-/// Four classes for each doubling of the latency, up to 33 seconds.
+/// The number of histogram buckets (*classes*): four for each doubling of the latency, up to 33
+/// seconds.
 const CLASSES: usize = 96;
 
 /// How many requests took how long. Each class holds latencies that differ by at most a quarter.
@@ -46,7 +47,8 @@ impl Latencies {
     }
 }
 
-/// The class of a latency.
+/// The class of a latency in microseconds. Below 4, each value has its own class. Above, the
+/// highest set bit picks the doubling, and the next two bits pick its quarter.
 fn class(us: u64) -> usize {
     if us < 4 {
         return us as usize;

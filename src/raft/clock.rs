@@ -1,10 +1,10 @@
-//! The replicated clock as one node reckons it: slewed towards the leader's wall clock, never
+//! One node's estimate of the replicated clock: slewed towards the leader's wall clock, never
 //! stepped.
 //!
 //! # Purpose
-//! Times to live are measured by a clock that is part of the replicated state. The leader stamps
-//! every entry with it. This module makes the stamps. It also lets a follower continue from the
-//! leader's time when it becomes the leader.
+//! TTLs count by a clock that is part of the replicated state. The leader stamps every entry with
+//! that clock. This module makes the stamps. It also lets a follower continue from the leader's
+//! time when it becomes the leader.
 //!
 //! # Invariants
 //! - An *anchor* is a reading of the replicated clock, together with the node's monotonic time at
@@ -19,17 +19,19 @@
 //! - Readings of members other than the leader count only while a node has no anchor.
 //! - Applied entries give no anchor. They may have been stamped hours ago.
 //! - A leader may *begin* an anchor from the members' readings. The anchor counts only in that
-//!   term, and no other node hears of it, until an entry stamped by it is committed. A leader that
-//!   loses its term earlier must not continue from it: the cluster may have begun with another
-//!   time.
-//! - The reckoning is never below the replicated clock that was applied here.
+//!   term, and no other node hears of it, until an entry stamped by it is committed. From then on
+//!   the anchor is *settled*, like every anchor that comes from a leader's frame. A leader that
+//!   loses its term earlier must not continue from the anchor: the cluster may have begun with
+//!   another time.
+//! - The estimate is never below the replicated clock that was applied here.
 //! - Times are integers of nanoseconds. A leader that stamps a thousand times a second must not
 //!   lose a millisecond each time.
 //!
 //! # Flow
-//! The leader's frames carry its clock: the leader calls [`SlewedClock::announce`], its followers
-//! [`SlewedClock::hear`]. A new leader without an anchor asks the members (`clock::bootstrap`),
-//! begins with [`initial_clock`], and only then stamps entries.
+//! The leader's *frames* (appends and heartbeats) carry its clock: the leader calls
+//! [`SlewedClock::announce`], its followers [`SlewedClock::hear`]. A new leader without an anchor
+//! asks the members (`clock::bootstrap`), begins with [`initial_clock`], and only then stamps
+//! entries.
 //!
 //! # Not here
 //! Asking the members (`clock::bootstrap`), keeping the clock over restarts (`clock::record`), the
@@ -57,7 +59,8 @@ use crate::{
 };
 
 const NANOS_PER_MILLI: i128 = 1_000_000;
-/// A leader's clock runs at most one part in this many faster or slower than its monotonic time.
+/// The divisor of the slew rate: a leader's clock runs at most 1/100 faster or slower than its
+/// monotonic time.
 const SLEW: i128 = 100;
 
 /// The replicated clock at one moment of this node's monotonic time.
@@ -65,6 +68,7 @@ const SLEW: i128 = 100;
 struct Reading {
     /// Nanoseconds since 1970.
     clock: i128,
+    /// The monotonic time of the reading.
     at: Duration,
 }
 
@@ -73,21 +77,24 @@ impl Reading {
         i128::try_from(now.saturating_sub(self.at).as_nanos()).unwrap_or(i128::MAX / 2)
     }
 
+    /// The clock at `now`, if it has run 1 % slow since this reading.
     fn lowest(&self, now: Duration) -> i128 {
         let elapsed = self.elapsed(now);
         self.clock + elapsed - elapsed / SLEW
     }
 
+    /// The clock at `now`, if it has run at the rate of the monotonic time.
     fn reckoned(&self, now: Duration) -> i128 {
         self.clock + self.elapsed(now)
     }
 
+    /// The clock at `now`, if it has run 1 % fast since this reading.
     fn highest(&self, now: Duration) -> i128 {
         let elapsed = self.elapsed(now);
         self.clock + elapsed + elapsed / SLEW
     }
 
-    /// Moves the reading forward if the clock is at least `clock` now.
+    /// Replaces the reading with `clock`, if the reading gives an earlier time at `now`.
     fn raise(&mut self, clock: i128, now: Duration) {
         if self.reckoned(now) < clock {
             *self = Self { clock, at: now };
@@ -102,7 +109,7 @@ struct Anchor {
     own: Reading,
     /// The last reading that the cluster surely used: heard from a leader, or committed.
     shared: Reading,
-    /// The term in which this node began the anchor; `None` once the cluster uses it.
+    /// The term in which this node began the anchor; `None` once the anchor is settled.
     begun_in: Option<u64>,
 }
 
@@ -117,6 +124,7 @@ impl Anchor {
         self.begun_in.is_none()
     }
 
+    /// Whether the leader of `term` may stamp entries by this anchor.
     fn counts_in(&self, term: u64) -> bool {
         self.begun_in.is_none_or(|begun_in| begun_in == term)
     }
@@ -131,15 +139,16 @@ fn millis(nanos: i128) -> UnixMillis {
     UnixMillis(i64::try_from(millis).unwrap_or(if millis < 0 { i64::MIN } else { i64::MAX }))
 }
 
-/// The replicated clock as one node reckons it.
+/// One node's estimate of the replicated clock.
 #[derive(Debug)]
 pub struct SlewedClock {
+    /// The host's wall clock and monotonic clock.
     clock: Arc<dyn Clock>,
-    /// Notifies waiting tasks of a new anchor, but not of a move.
+    /// Wakes waiting tasks when an anchor begins or settles, but not when it only advances.
     anchor: watch::Sender<Option<Anchor>>,
     /// The replicated clock of this node's state. Used only under the lock of `anchor`.
     applied_ms: AtomicI64,
-    /// What an earlier run recorded.
+    /// The clock record that an earlier run of this node left on disk.
     resumed: OnceLock<ClockRecord>,
     pub(crate) date: Date,
 }
@@ -198,6 +207,8 @@ impl SlewedClock {
         self.slew(Anchor::is_settled)
     }
 
+    /// Advances the anchor to the wall clock, as far as the slew rate allows, and returns the new
+    /// time. `None` without an anchor that `counts` accepts.
     fn slew(&self, counts: impl FnOnce(&Anchor) -> bool) -> Option<UnixMillis> {
         let mut time = None;
         self.anchor.send_if_modified(|held| {
@@ -221,8 +232,8 @@ impl SlewedClock {
         Some(millis(anchor.own.reckoned(self.clock.monotonic())))
     }
 
-    /// The replicated clock as well as this node can tell. Without an anchor, that is by the record
-    /// of an earlier run, or else the wall clock.
+    /// The best estimate of the replicated clock. Without a settled anchor, it comes from the
+    /// record of an earlier run, or else from the wall clock.
     pub(crate) fn reckoned(&self) -> UnixMillis {
         let resumed = || self.resumed().map(|record| record::resume(record, &*self.clock));
         self.estimate().or_else(resumed).unwrap_or_else(|| self.wall())
@@ -234,7 +245,8 @@ impl SlewedClock {
         if let Some(anchor) = self.anchor.borrow().filter(Anchor::is_settled) {
             return Some(millis(anchor.shared.lowest(self.clock.monotonic())));
         }
-        // An earlier run kept the record exact at least until it applied its last entry.
+        // An earlier run kept the record exact at least until it applied its last entry. Since
+        // then, the clock may have run 1 % slow.
         let record = self.resumed()?;
         let now = nanos(record::resume(record, &*self.clock));
         Some(millis(now - (now - nanos(record.clock.max(applied))).max(0) / SLEW))
@@ -270,8 +282,9 @@ impl SlewedClock {
         });
     }
 
-    /// Records the replicated clock after something was applied here. `stamped_in` is the term of
-    /// the leader that stamped the entry; `None` for a snapshot, or an entry without a stamp.
+    /// Records the state's clock after an entry or a snapshot was applied here. `stamped_in` is the
+    /// term of the leader that stamped the entry; `None` for a snapshot, or an entry without a
+    /// stamp. An entry of the term in which the anchor began settles the anchor.
     pub fn applied(&self, clock: UnixMillis, stamped_in: Option<u64>) {
         self.anchor.send_if_modified(|held| {
             let now = self.clock.monotonic();
@@ -314,7 +327,7 @@ pub struct ClockSample {
 }
 
 impl ClockSample {
-    /// The same clocks, so much later.
+    /// The sample, advanced by `elapsed`.
     pub(crate) fn after(self, elapsed: Duration) -> Self {
         let later = |time: UnixMillis| millis(nanos(time) + elapsed.as_nanos().cast_signed());
         Self { estimate: self.estimate.map(later), wall: later(self.wall) }

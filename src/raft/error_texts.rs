@@ -1,4 +1,4 @@
-//! The causes that released nodes tell each other only by the text of an error.
+//! Error texts that peers match on, because released versions send no code for these causes.
 //!
 //! These texts are part of the protocol, and must not change. No other module reads the text of a
 //! peer's error. Give a new cause a code or a field instead.
@@ -35,7 +35,8 @@ pub(crate) fn is_outcome_in_log(why: &str) -> bool {
     why.contains(OUTCOME_IN_LOG)
 }
 
-/// Whether a node whose release has no field for that says that a call was not meant for it.
+/// Whether an error says that the call reached the wrong node. Needed for releases that have no
+/// field for that.
 pub(crate) fn says_misdirected(reason: &str, text: &str) -> bool {
     reason == "UNAVAILABLE" && text.starts_with(MISDIRECTED)
 }

@@ -3,7 +3,8 @@
 //! # Purpose
 //! A [`Node`] gives access to the parts of a running node: the state, the log, the other members
 //! ([`Node::peers`]), the leader ([`Node::leader_view`], [`Node::client`]) and the proposer
-//! ([`Node::propose`]). It also takes snapshots, purges the log, and stops openraft.
+//! ([`Node::propose`]). It also numbers this node's writes ([`Node::begin_write`]), takes
+//! snapshots, purges the log, and stops openraft.
 //!
 //! # Invariants
 //! - A node that is stopping begins no election, but still votes: the next leader may need its
@@ -62,34 +63,47 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Node {
     pub(crate) raft: Raft,
     pub(crate) metrics: Metrics,
+    /// The replicated state.
     pub(crate) shared: Arc<SharedState>,
     pub(crate) log: Log,
     pub(crate) peers: Arc<Peers>,
     pub(crate) options: Options,
     pub(crate) leader_view: LeaderView,
+    /// The read lease that this node holds as a follower.
     pub(crate) own_lease: OwnLease,
     pub(crate) proposer: Proposer,
     pub(crate) tail: Arc<Tail>,
+    /// The queue of the reconciler, which changes the membership on the leader.
     pub(crate) membership_requests: mpsc::Sender<PendingRequest>,
     pub(crate) access_hints: Arc<AccessHints>,
+    /// Briefly holds back requests that only announce a commit.
     pub(crate) commit_news: Arc<CommitNews>,
+    /// The receivers of snapshots, which delay a purge of the log.
     pub(crate) transfers: Arc<SnapshotTransfers>,
+    /// Pub/Sub messages on their way to the other members.
     pub(crate) relay: Relay,
     /// Whether this node leads and no majority has room on its disks (`full_disk`).
     pub(crate) majority_full: Arc<AtomicBool>,
     /// On the leader, the least data capacity among the disks of the other voters.
     pub(crate) voters_disk_capacity: AtomicU64,
+    /// Limits the commands that the leader still accepts on a full disk.
     pub(crate) removal_allowance: RemovalAllowance,
     /// Held while a large command is proposed in steps.
     pub(crate) turn_of_pieces: tokio::sync::Mutex<()>,
     /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).
     pub(crate) quorum_caught_up: Arc<AtomicBool>,
     pub(crate) lag: Mutex<LagDetector>,
+    /// On the leader, the names of the members whose disks hang, by Raft id.
     pub(crate) hung_disks: Mutex<BTreeMap<u64, String>>,
+    /// A restarted node does not vote before this time.
     pub(crate) votes_withheld_until: Instant,
+    /// Set once the node steps down or stops. It then begins no election.
     pub(crate) stopping: AtomicBool,
+    /// Set while the node asks to be removed from the cluster, and after its removal.
     pub(crate) leaving: AtomicBool,
+    /// Set once that removal is committed.
     pub(crate) left: AtomicBool,
+    /// Wakes `cluster::self_check` before its next round.
     pub(crate) self_check: Notify,
 }
 
@@ -113,7 +127,7 @@ impl Node {
         &self.log
     }
 
-    /// The state after the whole log.
+    /// The tail: a fork of the state, to which the leader applies the rest of its log.
     pub fn tail(&self) -> &Arc<Tail> {
         &self.tail
     }
@@ -179,7 +193,7 @@ impl Node {
         self.left.load(Ordering::Acquire)
     }
 
-    /// Waits until something suggests that this node asks the others about its own standing.
+    /// Waits until this node should ask the others at once whether it is still a member.
     pub async fn self_check_requested(&self) {
         self.self_check.notified().await;
     }
@@ -230,14 +244,15 @@ impl Node {
         self.propose_with(command, cost, Priority::Client, deadline).await
     }
 
-    /// The same for a small command of the leader itself. It overtakes the writes of clients, and
-    /// their queue cannot refuse it.
+    /// As [`Self::propose`], for a small command of the leader itself. It overtakes the writes of
+    /// clients, and their queue cannot refuse it.
     pub(crate) async fn propose_own(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
         let cost = self.cost_of(&decoded(&command)?);
         self.propose_with(command, &cost, Priority::Leader, deadline).await
     }
 
-    /// The same for a batch of transactions, which goes first after a [turn](Tail::turn).
+    /// As [`Self::propose`], for a batch of transactions, which goes first after a
+    /// [turn](Tail::turn).
     pub(crate) async fn propose_batch(
         &self,
         batch: &Command,
@@ -279,15 +294,15 @@ impl Node {
         }
     }
 
-    /// Begins a write, so that this node learns its fate from the log. Its command must have the
-    /// number.
+    /// Numbers a new write, so that this node can find its outcome in the log. The caller must put
+    /// the number into the command.
     pub fn begin_write(&self) -> OwnWrite {
         let term = self.metrics.borrow_watched().current_term;
         self.shared.own_writes().begin(term)
     }
 
-    /// The same for a transaction that a node of another shard has numbered. `None` if its term is
-    /// over.
+    /// As [`Self::begin_write`], for a transaction that a node of another shard has numbered.
+    /// `None` unless the number has the present [term](Self::write_term).
     pub fn begin_write_as(&self, number: crate::state::WriteNumber) -> Option<OwnWrite> {
         let term = self.metrics.borrow_watched().current_term;
         self.shared.own_writes().begin_as(term, number)

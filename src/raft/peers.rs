@@ -10,10 +10,10 @@
 //! Pings find a dead node within seconds, but not where they wait behind entries, a snapshot or
 //! forwarded writes. The connections for these have a second one for the pings (`lifeline`).
 //!
-//! tonic keeps a living connection, even if its address now belongs to another node. `hello` checks
-//! for that regularly and disconnects ([`Peers::disconnect`]), and so does every refused call
-//! ([`Peers::note_refusal`]). That is why each call, and the first frame of each stream, carries a
-//! [`header`](Peers::header).
+//! tonic keeps a living connection, even if its address now belongs to another node. So each call,
+//! and the first frame of each stream, carries a [`header`](Peers::header) that names its
+//! recipient. A call that reaches the wrong node is refused, and the sender disconnects
+//! ([`Peers::note_refusal`]). `hello` also checks for that regularly ([`Peers::disconnect`]).
 //!
 //! Not here: checking the headers of others (`handshake`), and the stream that confirms reads
 //! (`connection`).
@@ -130,11 +130,14 @@ pub struct Peers {
     directory: Arc<dyn Directory>,
     resolver: Arc<dyn Resolver>,
     tls: OnceLock<DialTls>,
-    /// When a refusal last closed the connections to a name.
+    /// When a call to the wrong node last closed the connections, by node name.
     misdirected: Arc<Mutex<HashMap<String, Instant>>>,
+    /// By node name and class of traffic.
     connections: Mutex<HashMap<String, HashMap<TrafficClass, Arc<Connection>>>>,
     boots: KnownBoots,
+    /// The IP address that each node last called from, by name.
     seen_at: Arc<Mutex<HashMap<String, IpAddr>>>,
+    /// The `host:port` that each member's clients connect to, by Raft id.
     client_addresses: Mutex<HashMap<u64, String>>,
     runner: Runner,
     round_trips: RoundTrips,
@@ -146,9 +149,10 @@ const MAX_SEEN: usize = 256;
 /// The minimum time between two disconnects because of refused calls.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A node that does not answer a ping in this time is considered gone.
+/// The interval of pings. A node that does not answer a ping in this time is considered gone.
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// The same for bulk data. On a slow link, a ping waits behind up to a window of data.
+/// The timeout of a ping on a connection for bulk data. On a slow link, a ping waits behind up to a
+/// window of data.
 const BULK_KEEPALIVE: Duration = Duration::from_secs(90);
 /// The HTTP/2 flow control window, in bytes.
 const WINDOW: u32 = 8 * 1024 * 1024;
@@ -190,12 +194,12 @@ impl Peers {
         &self.local_node
     }
 
-    /// Runs changes of clients while this node leads.
+    /// Runs the transactions of clients while this node leads.
     pub fn runner(&self) -> &Runner {
         &self.runner
     }
 
-    /// How far away the other members are.
+    /// The round trip times to the other members.
     pub fn round_trips(&self) -> &RoundTrips {
         &self.round_trips
     }
@@ -348,6 +352,8 @@ impl Peers {
         self.connections.lock().remove(name);
     }
 
+    /// Creates a channel that connects at its first use. It tries the node's name, and also the IP
+    /// address that the node last called from, because DNS may be stale.
     fn dial(&self, name: &str, class: TrafficClass) -> Result<Channel, String> {
         let directory = self.directory.clone();
         let named = name.to_string();
@@ -358,6 +364,7 @@ impl Peers {
         let (seen_at, named) = (self.seen_at.clone(), name.to_owned());
         let seen = move || seen_at.lock().get(&named).copied();
         let (misdirected, named) = (self.misdirected.clone(), name.to_owned());
+        // After a recent call to the wrong node, that IP address must not race with the name.
         let is_doubted = move || {
             misdirected.lock().get(&named).is_some_and(|at| at.elapsed() < 2 * RECONNECT_INTERVAL)
         };

@@ -1,8 +1,9 @@
-//! Keeps the directory of keys equal to a Secret in Kubernetes.
+//! Copies the cluster's credentials (TLS certificates and tokens) from a Kubernetes Secret into
+//! `--keys-dir`, and keeps the copy up to date.
 //!
-//! The first node makes the Secret, so an installation needs no preparation. If an operator deletes
-//! it, the next node to notice makes new keys, which accept the last ones too
-//! (`credentials::rotation`).
+//! The first node creates the Secret, so an installation needs no preparation. If an operator
+//! deletes the Secret, the next node to notice creates new credentials, which also accept the
+//! previous ones (`credentials::rotation`).
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,13 +17,13 @@ use crate::{
 
 /// How often the Secret is read.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause before a node without keys asks again.
+/// The pause before a node without credentials reads the Secret again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The Secret and its copy.
 pub(super) struct CopiedKeys {
     pub(super) secret: Arc<dyn KeysSecret>,
-    /// The directory of keys.
+    /// The credentials directory (`--keys-dir`).
     pub(super) dir: PathBuf,
     /// The name in certificates that this node makes.
     pub(super) tls_name: String,
@@ -31,7 +32,7 @@ pub(super) struct CopiedKeys {
 }
 
 impl CopiedKeys {
-    /// Waits until the directory has keys. Those of an earlier start are enough.
+    /// Waits until the directory has credentials. The copy from an earlier start is enough.
     pub(super) async fn wait(&self) {
         let mut last = None;
         while let Err(error) = self.copy().await {
@@ -48,7 +49,7 @@ impl CopiedKeys {
         }
     }
 
-    /// Copies the Secret again and again.
+    /// Copies the Secret every `READ_INTERVAL`, until the task is aborted.
     pub(super) async fn follow(self) {
         let mut reads = interval(READ_INTERVAL);
         loop {
@@ -88,7 +89,7 @@ impl CopiedKeys {
         })
     }
 
-    /// The keys in the directory.
+    /// The credentials in the directory.
     async fn copied(&self) -> Option<KeyFiles> {
         let dir = self.dir.clone();
         tokio::task::spawn_blocking(move || KeyFiles::read(&dir)).await.ok().flatten()

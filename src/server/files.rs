@@ -12,23 +12,26 @@ use crate::{
 
 /// Files for the log, snapshots, the history and the runtime.
 const OWN_FILES: usize = 128;
-/// The most connections of other nodes, and of probes. A few would do, but with more a flood of new
-/// connections does not push out the useful ones.
+/// The most connections on the peer port, and on the HTTP port for probes. A few would do, but with
+/// more, a flood of new connections does not push out the useful ones.
 const OTHERS: usize = 1024;
-/// What remains for clients even if the limit is very low.
+/// The connections that each port gets even if the limit is very low.
 const MIN_CONNECTIONS: usize = 16;
-/// By default, a client port has one connection for so many bytes of the memory limit.
+/// The default number of connections on a client port is the memory limit divided by this.
 const BYTES_PER_CONNECTION: u64 = 100 * 1024;
-/// The bounds of that default. The files for the lower one are reserved for each port.
+/// The lower bound of that default. Also the most connections that are reserved for each port.
 const LEAST_DEFAULT: usize = 4096;
+/// The upper bound of that default.
 const MOST_DEFAULT: usize = 65_536;
 
 /// The most connections on each port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Connections {
+    /// For each client port.
     pub(super) clients: usize,
+    /// The limit for all client ports together, and the part that is reserved for each.
     pub(super) share: FileShare,
-    /// For other nodes, and the same for probes.
+    /// For the peer port, and as many for the HTTP port.
     pub(super) others: usize,
 }
 
@@ -41,10 +44,11 @@ pub fn raise_limit() {
     }
 }
 
-/// Divides the files that the process may open. There are so many `ports` for clients.
+/// Divides the limit on open files among the ports. `ports` is the number of client ports.
 pub(super) fn connections(config: &ServeConfig, ports: usize) -> Connections {
     let by_memory =
         |limit| ((limit / BYTES_PER_CONNECTION) as usize).clamp(LEAST_DEFAULT, MOST_DEFAULT);
+    // The setting 0 selects the default. Fewer connections than `expected` cause a warning.
     let (wanted, expected) = match config.settings.max_connections as usize {
         0 => (
             config.memory_limit_bytes.map_or(Limits::default().connections, by_memory),
@@ -65,6 +69,8 @@ pub(super) fn connections(config: &ServeConfig, ports: usize) -> Connections {
     connections
 }
 
+/// Divides `files` among the peer port, the HTTP port and `ports` client ports. Each client port
+/// should allow `wanted` connections.
 fn divide(files: usize, wanted: usize, ports: usize) -> Connections {
     // A port may exceed its limit by an eighth while connections close.
     let fit = files.saturating_sub(OWN_FILES) / 9 * 8;

@@ -1,9 +1,10 @@
 //! A node's time in its cluster: bootstrap, Raft with its background tasks, and the end.
 //!
-//! `cluster` decides when a membership ends. This module carries it out in a fixed order: it stops
-//! Raft, then changes the identity, then everything else. After a crash, the next start reads the
-//! identity and completes a change that had begun. Only a member that leaves is marked while Raft
-//! runs, because the caller waits for the mark.
+//! `cluster` decides when this node's membership ends. This module carries that out in a fixed
+//! order: it stops Raft, then changes the identity file, then everything else. After a crash, the
+//! next start reads the identity and completes a change that had begun. Only a member that leaves
+//! changes its identity (to `Binding::Left`) while Raft runs, because the caller of `leave` waits
+//! for that.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,7 +38,7 @@ use crate::{
     store::{self, Binding, IdentityFile, Log, OpenedDir, Snapshots},
 };
 
-/// How often a node without a cluster looks whether its disk was mounted meanwhile.
+/// How often a node without a cluster checks whether a disk was mounted over its data directory.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most membership requests that wait for the reconciler.
 const MEMBERSHIP_REQUESTS: usize = 256;
@@ -46,9 +47,12 @@ const MEMBERSHIP_REQUESTS: usize = 256;
 pub(super) struct Lifecycle {
     pub(super) config: ServeConfig,
     pub(super) peers: Arc<Peers>,
+    /// Tells how many nodes the cluster should have.
     pub(super) replicas: Arc<ReplicaSource>,
+    /// The data directory as it was opened, to notice a later mount over it.
     pub(super) place: OpenedDir,
     pub(super) record_file: RecordFile,
+    /// Gets the reason why the cluster has no leader, for the readiness check.
     pub(super) leaderless: watch::Sender<String>,
     pub(super) host: Arc<PeerHost>,
     pub(super) log: Log,
@@ -57,11 +61,13 @@ pub(super) struct Lifecycle {
     pub(super) history: History,
     pub(super) placement: Arc<PlacementDriver>,
     pub(super) booted_before: bool,
+    /// The requests of `larder recover`.
     pub(super) recovery_asked: mpsc::Receiver<RecoveryRequest>,
 }
 
 impl Lifecycle {
-    /// Joins or founds the cluster and runs in it. Returns when the node must stop.
+    /// Joins or bootstraps the cluster, starts Raft and the background tasks, and waits until the
+    /// node must stop.
     pub(super) async fn run(mut self, bootstrap: Bootstrap<IdentityFile>) -> Result<StopReason> {
         let outcome = tokio::select! {
             outcome = bootstrap.run() => outcome?,
@@ -112,6 +118,7 @@ impl Lifecycle {
             forwarded.forwarded.inc();
         });
         self.placement.router().set_local(ReplicatedCache::new(node.clone(), on_forward));
+        // These tasks are aborted when this function returns.
         let mut background = JoinSet::new();
         let (placement, founded) = (self.placement.clone(), node.clone());
         background.spawn(async move {
@@ -165,6 +172,7 @@ impl Lifecycle {
             self.history.clone(),
             self.metrics.clone(),
         ));
+        // From here on: the futures that end this node's time in the cluster. The first one counts.
         let report = |absent: &MissingVoters, voters| {
             self.metrics.voters_lost.set(absent.lost() as u64);
             self.leaderless.send_replace(absent.sentence(voters));
@@ -228,7 +236,8 @@ impl Lifecycle {
         }
     }
 
-    /// Stops Raft and starts as a new member, unless an entry has arrived meanwhile.
+    /// Abandons a bootstrap that cannot complete: stops Raft and starts as a new member, unless an
+    /// entry has arrived meanwhile.
     async fn give_up(&self, node: &Node, identity: IdentityFile) -> Result<StopReason> {
         node.shutdown().await?;
         if node
@@ -316,7 +325,7 @@ impl Lifecycle {
     }
 }
 
-/// Returns once another directory is where a node has opened its own.
+/// Returns once the path of the data directory no longer leads to the directory that was opened.
 async fn taken(place: &OpenedDir) {
     let mut looks = interval(LOOK_INTERVAL);
     while !place.is_taken() {

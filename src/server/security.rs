@@ -1,4 +1,5 @@
-//! Who gets in: the keys of a node, its roles, and TLS on its ports.
+//! Sets up a node's security: loads its credentials (TLS certificates and tokens) and its file of
+//! roles, keeps them up to date, and builds the TLS settings of its ports.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,12 +22,12 @@ use crate::{
     time::{Clock, SystemClock},
 };
 
-/// How often the keys of service accounts are read.
+/// How often the signing keys for service account tokens are read from Kubernetes.
 const ACCOUNTS_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the refusal of such an account's token is logged at most.
 const REFUSALS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The rules for each port. Without keys, there is no TLS.
+/// The authentication and TLS of each port. Without credentials, there is no TLS.
 pub(super) struct Security {
     pub(super) access: Arc<Access>,
     /// For connections to other nodes.
@@ -36,7 +37,8 @@ pub(super) struct Security {
 }
 
 impl Security {
-    /// Opens the keys and the file of roles. Tasks in `serving` follow their changes.
+    /// Loads the credentials and the file of roles. Spawns tasks in `serving` that follow their
+    /// changes.
     pub(super) async fn open(
         config: &ServeConfig,
         metrics: &Arc<Metrics>,
@@ -46,7 +48,8 @@ impl Security {
             (config.keys_secret.clone(), config.settings.keys_dir.clone())
         {
             let secret = Arc::new(kubernetes::Secret::new(name));
-            // A node of any shard may be the first one.
+            // A node of any shard may create the Secret, so its certificate must cover the hosts of
+            // all shards.
             let of_shards =
                 config.shards.values().flatten().filter_map(|address| address.parse().ok());
             let of_shards =
@@ -90,6 +93,7 @@ impl Security {
         let metrics = Arc::clone(metrics);
         let expiry = Arc::clone(&metrics);
         serving.spawn(keys.clone().follow_expiry(move |days| expiry.certificate_days_left(days)));
+        // Counts a plaintext connection until the returned guard is dropped.
         let count: Arc<dyn Fn() -> Box<dyn Send + Sync> + Send + Sync> =
             Arc::new(move || Box::new(metrics.plaintext_connection()));
         let (dialled, of_peers, checked) = (keys.clone(), keys.clone(), keys.clone());
@@ -116,8 +120,9 @@ impl Security {
     }
 }
 
-/// The headless Services that the Helm chart gives to all possible shards, from that of one shard.
-/// The certificate is created once, and must also cover the shards that are added later.
+/// The domains of the headless Services that the Helm chart gives to all possible shards, derived
+/// from the `domain` of one `shard`. The certificate is created once, and must also cover the
+/// shards that are added later.
 fn domains_of_all_shards(domain: &str, shard: u32) -> Vec<String> {
     const MAX_LABEL_BYTES: usize = 63;
     let suffix = |shard| match shard {
@@ -131,8 +136,8 @@ fn domains_of_all_shards(domain: &str, shard: u32) -> Vec<String> {
     valid.map(|service| format!("{service}.{rest}")).collect()
 }
 
-/// Reads the keys of Kubernetes' service accounts again and again, if a role has such an account.
-/// The last ones stay in use while the API server does not answer.
+/// Polls Kubernetes for the keys that sign service account tokens, if a role has such an account.
+/// The last keys stay in use while the API server is unreachable.
 async fn follow_accounts(access: Arc<Access>, tls_name: String) {
     let (mut reads, mut last_error) = (interval(ACCOUNTS_INTERVAL), None);
     let logged_at = Arc::new(Mutex::new(None));

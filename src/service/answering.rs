@@ -1,4 +1,15 @@
-//! What a node does with the calls of other shards.
+//! Serves the calls that nodes of other shards send to this shard: forwarded reads and writes,
+//! Redis commands, watches, Pub/Sub messages and status reports.
+//!
+//! # Flow
+//! 1. `serve` takes one HTTP/2 stream from one node, and spawns a task for each call in it.
+//! 2. `reply` checks that the call is meant for this shard and this *installation*: the shards that
+//!    belong together, identified by the first cluster of shard 0.
+//! 3. `run` executes the call on this shard. A call is never forwarded to a third shard.
+//! 4. A large reply gets a permit from the response budget, and keeps it while it is queued.
+//!
+//! With a read or a Redis command, the caller says for how many bytes of reply it has memory
+//! (`offered_bytes`). If the reply is larger, the caller gets only `needed_bytes`, and calls again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -42,14 +53,14 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Answering {
     router: Arc<Router>,
     cluster: Arc<dyn ClusterView>,
-    /// It checks no rights, and passes nothing on.
+    /// Checks no permissions, because the caller's node has done so. Forwards to no other shard.
     frontend: Arc<Frontend>,
     admission: Arc<Admission>,
     /// Cancelled when the node stops.
     stopping: CancellationToken,
 }
 
-/// The stream to one node. It ends when nothing refers to it any more.
+/// The stream of replies to one calling node. It ends with the last reference.
 struct Asker {
     outbox: Arc<Outbox>,
     connection: Arc<Connection>,
@@ -63,7 +74,8 @@ impl Drop for Asker {
     }
 }
 
-/// An answer. Beyond what its call counts, it has a part of the budget for responses.
+/// An encoded result, with its permit from the response budget. A result of up to `CALL_BYTES`
+/// needs none, because the permit of its call covers it.
 type Answered = (Bytes, Option<ResponsePermit>);
 
 impl Answering {
@@ -118,6 +130,7 @@ impl Answering {
         tokio::spawn(async move {
             let announce = async {
                 stopping.cancelled().await;
+                // A reply with id 0 tells the caller that this node is stopping.
                 asker.outbox.push(&Reply::default(), None);
                 std::future::pending().await
             };
@@ -129,6 +142,7 @@ impl Answering {
         replies
     }
 
+    /// Checks and runs one call, and queues its reply.
     async fn reply(&self, InboundCall { id, mut call, permit }: InboundCall, asker: &Asker) {
         let installation = self.router.installation();
         if let Some(owner) = call.as_ref().ok().and_then(|call| self.mismatch(call, installation)) {
@@ -148,13 +162,14 @@ impl Answering {
         offload(bytes, move || asker.outbox.push(&reply, permits));
     }
 
+    /// Executes a call within its timeout, and encodes the result.
     async fn run(&self, call: Result<Call>, asker: &Asker) -> Result<Answered> {
         debug_assert!(self.frontend.sharded().is_none(), "a node may pass on a call");
         let call = call?;
         let ctx = Ctx::within(Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT));
         let caller = call.number.map(|number| self.router.check_number(number)).transpose()?;
         match call.request {
-            // The other futures are several times as large.
+            // Only the write is not boxed: the other futures are several times as large.
             Some(Request::Write(command)) => self.write(command, caller, asker, ctx).await,
             Some(Request::Read(read)) => Box::pin(self.read(read, asker, ctx)).await,
             Some(other) => Box::pin(self.answer(other, caller, asker, ctx)).await,
@@ -172,8 +187,9 @@ impl Answering {
         Some(format!("another installation, {}", ClusterId(own)))
     }
 
-    /// Checks that this node may answer, and that both shards know their installation, if the call
-    /// needs that.
+    /// Checks that the call is for this node, that this cluster is not fenced, and that both shards
+    /// know their common installation. A report needs only the first: shards learn of each other
+    /// from reports.
     fn check(&self, call: &Call, installation: Option<[u8; 16]>) -> Result<()> {
         let own_id = || self.router.host.peers().local_node().raft_id;
         if let Some(id) = call.node.filter(|id| *id != own_id()) {
@@ -185,7 +201,7 @@ impl Answering {
         match installation {
             Some(own) if own[..] == call.installation[..] => Ok(()),
             _ if matches!(call.request, Some(Request::Report(_))) => Ok(()),
-            // A new shard waits for that.
+            // A new shard waits for the end of the upgrade, so this needs no common installation.
             _ if matches!(call.request, Some(Request::FinishUpgrade(_)))
                 && self.router.are_several() =>
             {
@@ -197,6 +213,7 @@ impl Answering {
         }
     }
 
+    /// Waits for the permit for a reply of `bytes`. `None` if the reply needs none.
     async fn reserve(&self, bytes: usize, asker: &Asker) -> Option<ResponsePermit> {
         if bytes <= CALL_BYTES {
             return None;
@@ -219,7 +236,8 @@ impl Answering {
         if let Operation::Copy(batch) = &command.operation {
             self.router.check_own_disks(batch.bytes() as u64)?;
         }
-        // Elements do not count: they leave the state, or stay shared with it.
+        // Estimates the values that the write returns. Elements of collections do not count: they
+        // leave the state, or stay shared with it.
         let node = self.router.host.node().filter(|_| command.operation.answer_limit() > 0);
         let expected = node.map_or(0, |node| node.cost_of(&command).returned_values);
         let begun = Instant::now();
@@ -253,8 +271,8 @@ impl Answering {
         let group = offload(weight, || group_of(read))?;
         let done = self.frontend.execute_in_turn(group, &mut left, overflow, &mut work, ctx).await;
         let bytes = done.as_ref().map_or(0, BatchResult::memory_bytes);
-        // The caller keeps these values while it asks for the rest. It gets the memory for that
-        // now, because it must not wait for memory while it holds some.
+        // If reads were deferred, the caller keeps these values while it asks for the rest. So it
+        // must have twice the memory now, because it must not wait for memory while it holds some.
         let has_more = done.as_ref().is_ok_and(|done| !done.deferred.is_empty());
         drop(work.check_reply(|| if has_more { 2 * bytes } else { bytes }));
         if let Some(needed_bytes) = work.caller_needs() {
@@ -264,7 +282,7 @@ impl Answering {
         Ok((offload(weight + 4 * bytes, || read_answer(done, left)), permit))
     }
 
-    /// The permit for the reply of some work, which may have one already.
+    /// The permit for a reply of `bytes`: that of `work` if it is large enough, or else a new one.
     async fn permit_for(
         &self,
         bytes: usize,
@@ -278,6 +296,7 @@ impl Answering {
         }
     }
 
+    /// Executes any call other than a plain read or write.
     async fn answer(
         &self,
         request: Request,
@@ -358,6 +377,7 @@ impl Answering {
         Ok((answer, permit))
     }
 
+    /// Encodes the changes for a watch, with a permit for their values.
     async fn changes(&self, changes: &Changes, keys_only: bool, asker: &Asker) -> Answered {
         let bytes = |change: &KeyChange| change.after().map_or(0, |after| after.value.len());
         let bytes = if keys_only { 0 } else { changes.changes.iter().map(bytes).sum() };
@@ -365,6 +385,8 @@ impl Answering {
         (changes_answer(changes, keys_only), permit)
     }
 
+    /// Encodes this shard's status report. It is *confirmed* if a quorum was reached within half of
+    /// the timeout. `with_reads` adds the hits and misses.
     async fn report(&self, with_reads: bool, asker: &Asker, ctx: Ctx) -> Result<Bytes> {
         let (begun, half) = (Instant::now(), Ctx::within(ctx.timeout / 2));
         let has_leader = self.router.node()?.live_leader().is_some();

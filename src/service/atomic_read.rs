@@ -1,7 +1,8 @@
 //! The reads that must see one state: those of one command or transaction.
 //!
-//! A group is deferred, and divided among shards, request by request. An [`AtomicRead`] is one
-//! request with one result, however many keys it has, so no limit can cut it.
+//! A group of requests (`RequestBatch`) may be cut between any two requests: to defer the rest at a
+//! size limit, or to divide it among shards. An [`AtomicRead`] is one request with one result,
+//! however many keys it has, so it is never cut.
 
 use std::{collections::HashMap, iter::repeat_n, sync::Arc};
 
@@ -14,7 +15,8 @@ use crate::{
     state::{CollectionQuery, Outcome, PartitionSet, TxnOperation, partition, slot},
 };
 
-/// A key to read, and which of its elements, or else how much of its value.
+/// A key, a query for the elements of its collection, and the part of its value to return if there
+/// is no query.
 pub(crate) type KeyRead = (Bytes, Option<CollectionQuery>, ValuePart);
 
 /// Reads of one or more keys at one state. The outcome for several keys is an [`Outcome::Txn`].

@@ -1,7 +1,8 @@
 //! [`Cache`]: the calls that each layer of the service handles in its own way.
 //!
-//! What only one layer knows is not passed through the others call by call. They hand out that
-//! layer's [`ReplicaInfo`], [`Permissions`] or [`Router`] instead.
+//! The layers are `Guard` (permissions), `Routed` (shards) and `ReplicatedCache` (Raft). A question
+//! that only one layer can answer is not a method of the trait. Each layer instead hands out the
+//! [`ReplicaInfo`], [`Permissions`] or [`Router`] of the layer that knows.
 
 use std::sync::Arc;
 
@@ -32,9 +33,10 @@ pub trait Cache: Send + Sync + 'static {
     /// this node.
     async fn write(&self, command: Command, ctx: Ctx) -> Result<Applied>;
 
-    /// Has the leader run a transaction of a client, because it must read before it writes. The
-    /// protocol of the client has encoded it, and [sets](super::Messaging::on_run) how it runs.
-    /// `caller` is the number that a node of another shard has given to it.
+    /// Has the leader run a client's transaction, which must read before it writes. The client's
+    /// protocol has encoded `commands`, and has [registered](super::Messaging::on_run) the function
+    /// that runs them. `caller` is the write's exactly-once number, if a node of another shard has
+    /// sent it.
     ///
     /// # Errors
     /// As [`Self::write`]. `Unimplemented` if this node must run the transaction itself.
@@ -61,8 +63,8 @@ pub trait Cache: Send + Sync + 'static {
     /// If no leader confirms the read in time, or this node does not catch up in time.
     async fn read(&self, query: Query, consistency: Consistency, ctx: Ctx) -> Result<Answer>;
 
-    /// Answers a linearizable query, if possible from the state at the time of the call. Then
-    /// whatever is written after the call is missing.
+    /// Answers a linearizable query, if possible from the state at the time of the call. The answer
+    /// then lacks all later writes.
     ///
     /// # Errors
     /// As [`Self::read`].

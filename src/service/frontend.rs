@@ -38,7 +38,7 @@ pub struct Frontend {
     pub(crate) cache: Arc<dyn Cache>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) views: Arc<ScanViews>,
-    /// Each caller that waits for changes has a copy, which counts it.
+    /// Each caller that waits for changes holds a clone, so the reference count is their number.
     pub(crate) waiting: Arc<()>,
     pub(crate) retry_queues: RetryQueues,
     pub(crate) batch_queues: BatchQueues,
@@ -115,9 +115,10 @@ impl Frontend {
         Ok(())
     }
 
-    /// Has the leader of a keyspace's shard run transactions in its next batch. `is_checked` says
-    /// that they need [`CHECKED_LEVEL`] whatever the caller's role is. If the keyspace is spread,
-    /// the shard is that of the partition.
+    /// Has the leader of a keyspace's shard run transactions in its next batch. If the keyspace is
+    /// spread, the shard is that of `partition`. `is_checked` says that they need [`CHECKED_LEVEL`]
+    /// whatever the caller's role is. `caller` is the write's exactly-once number, if a node of
+    /// another shard has sent it.
     ///
     /// # Errors
     /// As [`Cache::run_on_leader`].
@@ -131,7 +132,7 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<TxnResult> {
         let is_checked = is_checked || !self.cache.permissions().allows_all(ctx);
-        // The node that has numbered a write looks for its outcome on this shard.
+        // A write from another shard is not forwarded again: its node looks for the outcome here.
         if let Some(router) = self.sharded().filter(|_| caller.is_none()) {
             let id = self.keyspace(keyspace, ctx).await?;
             let elsewhere = router.run_elsewhere(id, partition, &commands, is_checked, ctx);
@@ -164,10 +165,13 @@ impl Frontend {
         let begun = Instant::now();
         let done = self.write(write, ctx).await.and_then(|(_, applied)| accepted(applied));
         let is_missing = done.as_ref().is_err_and(is_no_keyspace);
+        // A numbered database has no settings of its own. This call fails with the error that says
+        // so.
         if is_missing && !drops && changed.other().and_then(database_id).is_some() {
             self.created_keyspace(&changed, ctx.remaining(begun)).await?;
         }
-        // After an unknown outcome, the caller takes this error to mean that the drop is complete.
+        // A client that retries a drop takes `NoKeyspace` to mean that the drop is complete. So
+        // first finish it on all shards.
         if is_missing
             && let Some(name) = changed.other().filter(|_| drops)
             && let Some(router) = self.sharded()
@@ -180,8 +184,9 @@ impl Frontend {
     /// Writes, and returns the keyspace's number with the result.
     ///
     /// If the keyspace was dropped and created again meanwhile, the write is retried once in the
-    /// new one, after this node has caught up with the leader. A write of a session is not retried:
-    /// the state keeps its first outcome. That is not so if a keyspace has adopted a database.
+    /// new one, after this node has caught up with the leader. A write of a session is not retried,
+    /// because the state keeps its first outcome. The exception is a write to a numbered database,
+    /// which a keyspace may have adopted.
     ///
     /// # Errors
     /// As [`Cache::write`], [`Rejection::NoKeyspace`], and [`Rejection::CrossSlot`].
@@ -214,7 +219,7 @@ impl Frontend {
         }
     }
 
-    /// The same for a caller that has applied the slot rule.
+    /// As `write`, for a caller that has already checked the hash slots (`check_slots`).
     pub(crate) fn write_in_any_slots(
         &self,
         write: Write,
@@ -223,7 +228,7 @@ impl Frontend {
         Self::write_to(&*self.cache, write, ctx)
     }
 
-    /// The same for a task that outlives its request, and has only the cache.
+    /// As `write_in_any_slots`, for a task that outlives its request and has only the cache.
     pub(crate) fn write_to(
         cache: &dyn Cache,
         Write { keyspace, session, operation }: Write,
@@ -232,7 +237,7 @@ impl Frontend {
         Self::write_command(cache, keyspace, Command { session, ..Command::new(operation) }, ctx)
     }
 
-    /// The same for a command that lacks only the number of its keyspace.
+    /// Resolves the keyspace's name, and writes `command` there. Retries as `write` describes.
     pub(crate) async fn write_command(
         cache: &dyn Cache,
         name: KeyspaceName,
@@ -255,6 +260,7 @@ impl Frontend {
             Err(error) => is_no_keyspace(error),
         };
         let Some(again) = again.filter(|_| gone) else { return Ok((keyspace, written?)) };
+        // This read only makes the node catch up with the leader.
         cache.read(Query::Limits, Consistency::Linearizable, ctx.remaining(begun)).await?;
         let current = cache.keyspace(name, ctx.remaining(begun)).await?;
         if current == keyspace {
@@ -291,7 +297,7 @@ impl Frontend {
         Ok((current, cache.read(query(current), consistency, ctx.remaining(begun)).await?))
     }
 
-    /// The same for a query whose type names its response.
+    /// As `read`, for a query whose type names its response.
     pub(crate) fn read_typed<Q: TypedQuery>(
         &self,
         name: &KeyspaceName,
@@ -303,7 +309,7 @@ impl Frontend {
         read.map(|read| read.and_then(|(id, answer)| Ok((id, typed::<Q>(answer)?))))
     }
 
-    /// The same for a linearizable read, if possible of the state at the time of the call.
+    /// As `read_typed`, but linearizable, and if possible of the state at the time of the call.
     ///
     /// # Errors
     /// As [`Frontend::read`].

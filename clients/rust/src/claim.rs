@@ -1,5 +1,8 @@
 //! What locks and fills share: a token that is always released, and a wait for other clients.
 //!
+//! A *fill* loads a missing key under a lease (stampede protection). The cluster identifies the
+//! holder of a lock or of a fill lease by a *token*.
+//!
 //! A lost token blocks all other clients until its TTL ends. So a request that may return a token
 //! runs in a task of its own, which outlives a cancelled caller and a short timeout. The task puts
 //! the token into a [`Claim`] at once, and whoever drops the claim releases the token.
@@ -22,7 +25,7 @@ use crate::proto::v1::{self as pb, keep_fill_request::Action};
 
 /// The least timeout for getting, renewing and releasing a token. It outlasts an election.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The least pause between two reads of a waiting call.
+/// The least pause between two probes of `while_available`.
 const LEAST_PROBE_PAUSE: Duration = Duration::from_millis(250);
 /// A lock or a lease is renewed this many times within its TTL.
 pub(super) const RENEWALS: u32 = 3;
@@ -32,7 +35,7 @@ pub(super) const RENEWALS: u32 = 3;
 pub(super) enum ClaimKind {
     /// A lock, or a position in its queue.
     Lock,
-    /// The lease for filling a key. It `ends` then, unless it is renewed.
+    /// The lease for filling a key. It expires at `ends`, unless it is renewed.
     Fill { ends: Instant },
 }
 
@@ -40,6 +43,7 @@ pub(super) enum ClaimKind {
 pub(super) struct Claim {
     client: Client,
     kind: ClaimKind,
+    /// The name of the lock, or the key to fill.
     pub(super) name: Bytes,
     /// 0 if there is nothing to release.
     pub(super) token: u64,
@@ -88,7 +92,7 @@ impl Drop for Claim {
     }
 }
 
-/// A task that ends when this handle is dropped.
+/// The task that renews a lock or a lease. Dropping this handle aborts the task.
 pub(super) struct Renewal(pub(super) JoinHandle<()>);
 
 impl Drop for Renewal {
@@ -114,20 +118,20 @@ pub(super) fn is_outage(error: &ClientError) -> bool {
 }
 
 impl Client {
-    /// This client for requests that its timeout must not cut short.
+    /// This client with a timeout of at least `BACKGROUND_TIMEOUT`.
     pub(super) fn in_background(&self) -> Self {
         self.with_timeout(self.timeout.max(BACKGROUND_TIMEOUT))
     }
 
-    /// Waits for a call that may wait for other clients, as long as the cluster serves a read of
-    /// `key` within the timeout.
+    /// Waits for `call`, which may wait for other clients and so has no timeout. Meanwhile probes
+    /// the cluster with reads of `key`, and fails once a probe shows an outage.
     pub(super) async fn while_available<T>(
         &self,
         key: &Bytes,
         call: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
         let outage = async {
-            // The first read ends when the call itself would time out.
+            // The first probe times out one client timeout after the call began.
             sleep(self.timeout / 4).await;
             let mut client = self.with_timeout(self.timeout / 4 * 3);
             loop {
@@ -172,7 +176,7 @@ impl Client {
                 match self.keep_fill(name.clone(), token, Action::End(true)).await {
                     // Before feature level 6, only a write of the key ends its lease.
                     Err(error) if error.code() == Code::Unimplemented => {
-                        // By now, that write could end the lease of another client.
+                        // After the lease has expired, the write could end another client's lease.
                         if Instant::now() >= ends {
                             return Ok(());
                         }

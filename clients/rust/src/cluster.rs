@@ -1,4 +1,7 @@
-//! Cluster status, membership and recovery.
+//! Administration of nodes: status, state digests, recovery, leader transfer and membership.
+//!
+//! A request about one node goes only to that node (`ask_one`). The other requests fail over like
+//! any call (`retry`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +21,8 @@ use crate::{
     proto::{Unary, v1 as pb},
 };
 
-/// The least time for a list of the shards. A node waits a second for a shard that is silent, and
-/// one attempt gets only half of the time.
+/// The least timeout for listing the shards. A node waits one second for an unreachable shard, and
+/// one attempt gets only half of the timeout.
 const LEAST_LIST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The status of one node.
@@ -63,8 +66,8 @@ pub struct NodeStatus {
     pub shard_cluster_id: String,
     /// What the node has used; `None` before release 0.4.
     pub usage: Option<Usage>,
-    /// The node has every write that was acknowledged longer ago, plus the delay of the network.
-    /// `None` if it cannot tell, and before release 0.4.
+    /// The node has every write that was acknowledged longer ago than this, plus the network delay.
+    /// `None` if the node cannot tell, and before release 0.4.
     pub staleness: Option<Duration>,
 }
 
@@ -217,6 +220,8 @@ impl Client {
         read_answer(kind, answer)
     }
 
+    /// Sends an encoded request to one endpoint. Retries at most once, on a new connection: after a
+    /// token rotation, if the request was not sent, or if the connection broke during a read.
     async fn exchange_once(
         &self,
         endpoint: &Endpoint,
@@ -292,6 +297,7 @@ impl Client {
         }
         let mut answered = all.iter().filter_map(|one| one.result.as_ref().ok());
         let members = self.all_members(answered.any(|status| status.shards > 1)).await;
+        // Collect the members that no configured endpoint leads to, and query them too.
         let mut further = Vec::new();
         for (shard, member) in members.unwrap_or_default() {
             if all.iter().any(|one| one.node.as_ref().is_some_and(|node| node.id == member.node.id))
@@ -327,7 +333,8 @@ impl Client {
         all
     }
 
-    /// The members of all shards, each with the number of its shard.
+    /// The members of all shards, each with the number of its shard. `several` says whether there
+    /// is more than one shard.
     async fn all_members(&self, several: bool) -> Result<Vec<(u32, Member)>, ClientError> {
         if !several {
             let members = self.members().await?.members;

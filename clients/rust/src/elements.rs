@@ -68,8 +68,8 @@ impl Element {
 /// A part of a list or of a sorted set.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Part {
-    /// From one place to another, both inclusive. Places count from 0. Negative ones count from the
-    /// end: the last one is -1.
+    /// From one index or rank to another, both inclusive. They count from 0. Negative ones count
+    /// from the end: the last one is -1.
     Places(i64, i64),
     /// Members whose scores are between these, both inclusive.
     Scores(f64, f64),
@@ -101,7 +101,7 @@ pub enum Edit {
     AddScore(Element),
     /// Removes a part of a sorted set.
     RemovePart(Part),
-    /// Removes all elements of a list but those from one place to another.
+    /// Trims a list to the elements from one index to another, like `LTRIM`.
     Keep(i64, i64),
 }
 
@@ -110,13 +110,13 @@ pub enum Edit {
 pub enum Look {
     /// The elements of a part.
     Part(Part),
-    /// The same from the last element to the first. Places then count from the end.
+    /// The elements of a part, from the last to the first. Indexes then count from the end.
     Reversed(Part),
     /// How many elements a part has.
     Count(Part),
-    /// Those of these members that there are, with their scores.
+    /// The given members that exist, with their scores.
     Members(Vec<Bytes>),
-    /// A member of a sorted set, and its place by score.
+    /// A member of a sorted set, and its rank by score.
     Rank(Bytes),
 }
 
@@ -136,7 +136,7 @@ pub struct TakeOptions {
 pub struct ElementsResult {
     /// The revision and node of the answer.
     pub header: Header,
-    /// The number of new, removed or found elements, the length of the list, or a place.
+    /// The number of new, removed or found elements, the length of the list, or a rank.
     pub number: Option<i64>,
     /// Elements that were read or taken, or the member with its new score.
     pub elements: Vec<Element>,
@@ -247,7 +247,7 @@ impl Client {
     }
 
     /// Removes elements of a key and returns them, or moves one to another list. With
-    /// [`Client::exactly_once`], no element is lost if an answer is.
+    /// [`Client::exactly_once`], a lost response loses no element.
     ///
     /// # Errors
     /// As [`Client::edit`].

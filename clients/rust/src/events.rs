@@ -24,7 +24,7 @@ use super::{
 };
 use crate::proto::v1::{self as pb, cluster_client::ClusterClient};
 
-/// Reconnects without a new event in between, unless the stream is followed.
+/// The most reconnects without a new event in between. A followed stream has no limit.
 const MAX_RESUMES: u32 = 8;
 /// Time limit for the next events. The node itself waits for members that do not respond.
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -93,10 +93,11 @@ impl Client {
     }
 }
 
+/// The state of an event stream, which outlasts its connections.
 struct Progress {
     client: Client,
     options: EventsOptions,
-    /// The last event received from each node, by name.
+    /// The sequence number of the last event from each node, by the node's name.
     after: BTreeMap<String, u64>,
     stream: Option<Streaming<pb::EventsResponse>>,
     /// Received, but not returned yet.
@@ -139,14 +140,14 @@ impl Progress {
                 return Err(broke);
             }
             sleep(PAUSE).await;
-            // The first break may be a restart of the node, so the next attempt goes to another
-            // one.
+            // One failure may be only a restart of the node. So report the second in a row, once.
             if self.options.follow && self.breaks == 2 {
                 self.received.push_back(EventsItem::Interrupted(broke));
             }
         }
     }
 
+    /// Opens a gRPC stream that continues after the events received so far.
     async fn begin(&self) -> Result<Streaming<pb::EventsResponse>, ClientError> {
         let position = |(node, sequence): (&String, &u64)| pb::EventPosition {
             node: node.clone(),

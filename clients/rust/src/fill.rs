@@ -1,4 +1,8 @@
-//! Loading a missing key only once, however many clients ask for it.
+//! Stampede protection: a missing key is loaded only once, however many clients ask for it.
+//!
+//! A read of a missing key grants one client a lease, identified by a token. That client *fills*
+//! the key: it runs its loader, renews the lease meanwhile, and stores the value with the token.
+//! The other clients wait for the value.
 
 use std::{future::Future, time::Duration};
 
@@ -91,6 +95,7 @@ impl Client {
         let key = key.into();
         let (present, claim) = match self.claim_fill(&key, options).await {
             Ok(claimed) => claimed,
+            // The keyspace is full, or the cluster is unavailable and the caller allows loading.
             Err(error) if error.is_no_room() || options.fail_open && is_outage(&error) => {
                 tracing::warn!(?key, %error, "loading without a lease; the value is not stored");
                 return load().await.map(Into::into);
@@ -98,6 +103,7 @@ impl Client {
             Err(error) => return Err(error.into()),
         };
         let value = present.found.map(|found| found.value);
+        // Without a lease, the read has found the value.
         if claim.token == 0 {
             return Ok(value.unwrap_or_default());
         }
@@ -115,6 +121,7 @@ impl Client {
         };
         drop(renewal);
         let _ = claim.release().await;
+        // The loader has failed. If this was a refresh, the present value serves until it expires.
         let valid = value.filter(|_| present.ttl.is_none_or(|ttl| begun.elapsed() < ttl));
         valid.ok_or(error).inspect(|_| {
             tracing::warn!(?key, "the loader failed to refresh a key; returning its present value");
@@ -168,6 +175,7 @@ impl Client {
         self.while_available(key, claimed).await
     }
 
+    /// Sends one Get that asks for the lease. A granted token goes into the claim at once.
     async fn get_with_fill(
         self,
         request: pb::GetRequest,
@@ -182,7 +190,7 @@ impl Client {
     }
 }
 
-/// Renews a lease until it has ended, or has lasted for [`MAX_LEASES`].
+/// Renews a lease until it has ended, or for [`MAX_LEASES`] times its duration.
 async fn renew(client: Client, key: Bytes, token: u64, lease: Duration) {
     let Ok(lease_ms) = millis("the lease", lease) else { return };
     let client = client.with_timeout(client.timeout.min(lease));

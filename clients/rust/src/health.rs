@@ -6,7 +6,8 @@
 //!
 //! | the node | its endpoint | its connections |
 //! |---|---|---|
-//! | is ready, or sends other bytes | is up | stay |
+//! | is ready | is up | stay |
+//! | does not reply in time, but sends other bytes | is as before | stay |
 //! | is not ready | comes after the ready ones | are replaced, if it is the only endpoint |
 //! | sends nothing | is down | are replaced |
 //!
@@ -37,7 +38,8 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// reconnect in a loop.
 const LEAST_CONNECTION_AGE: Duration = Duration::from_secs(1);
 
-/// An attempt without a response. If it is dropped, its connection is checked.
+/// A guard for an attempt in flight. If it is dropped before `answered` is called, the connection
+/// gets a health check.
 pub(super) struct Unanswered<'a>(Option<(&'a Arc<Pool>, &'a Connection)>);
 
 impl<'a> Unanswered<'a> {
@@ -64,8 +66,8 @@ impl Pool {
         self.options.connect_timeout / 2
     }
 
-    /// Connects to an endpoint. The task outlives a cancelled caller, so that later calls get the
-    /// connection, or avoid the endpoint.
+    /// Returns the next connection of an endpoint, and connects if necessary. The connecting task
+    /// outlives a cancelled caller, so that later calls get the connection, or avoid the endpoint.
     pub(super) async fn connection(
         self: &Arc<Self>,
         remote: &Arc<Remote>,
@@ -109,6 +111,7 @@ impl Pool {
         }
     }
 
+    /// Sends a Status request on a connection, and acts as the table in the module's head says.
     async fn check(&self, connection: &Connection) {
         let (link, remote) = (connection.link(), &connection.remote);
         let reads = link.reads.load(Relaxed);

@@ -1,4 +1,7 @@
-//! Which leader a request prefers. In a spread keyspace, its keys are in one hash slot.
+//! Finds the key that decides to which shard's leader a request goes.
+//!
+//! In a spread keyspace, all keys of an atomic request are in one hash slot, so any one key will
+//! do.
 
 use bytes::Bytes;
 
@@ -10,7 +13,7 @@ pub(super) trait Keyed {
     /// One of its keys; `None` if they may belong to several shards.
     fn key(&self) -> Option<&Bytes>;
 
-    /// The leader that has its keys.
+    /// The preference for the leader of the shard that owns the request's keys.
     fn leader(&self) -> Prefer {
         self.key().map_or(Prefer::Leader, |key| Prefer::owner_of(key))
     }

@@ -1,4 +1,6 @@
-//! What the client observes of one connection.
+//! What the client observes of one connection: its age, socket reads, streams and last checks.
+//!
+//! `health` and `readiness` use these observations to tell a silent node from a slow one.
 
 use std::{
     io,
@@ -30,7 +32,9 @@ pub(super) struct Link {
     pub(super) streams: AtomicU64,
     /// Whether the last health check has received nothing at all.
     pub(super) is_silent: AtomicBool,
+    /// The last verdict of `readiness` on whether calls should leave this connection.
     pub(super) last_check: LastCheck,
+    /// When the last health check began.
     checked: Mutex<Option<Instant>>,
 }
 

@@ -1,4 +1,8 @@
-//! Locks: [`Client::lock`].
+//! Distributed locks with fencing tokens: [`Client::lock`].
+//!
+//! The client joins the lock's queue and gets a token (`join_queue`). It then long-polls with that
+//! token until it holds the lock (`wait_in_queue`). A task renews the lock until the [`Lock`] is
+//! dropped (`renew`). A `Claim` owns the token, and releases it when dropped.
 
 use std::{fmt, time::Duration};
 
@@ -20,9 +24,11 @@ use crate::proto::v1 as pb;
 
 /// Pause before another attempt.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The wait of the call that joins the queue. Only its response has the token for leaving again.
+/// How long the call that joins the queue waits for the lock. It is short, because the client needs
+/// the token in its response to leave the queue again.
 const FIRST_WAIT: Duration = Duration::from_millis(1);
-/// The time for requests after [`LockOptions::wait`]. Even the shortest wait needs a response.
+/// The extra time for requests after [`LockOptions::wait`]: even the shortest wait needs a
+/// response.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// How to take a lock.
@@ -88,6 +94,7 @@ impl Client {
         options: LockOptions,
     ) -> Result<Lock, ClientError> {
         let name = name.into();
+        // Without a wait, only the client's timeout limits the call.
         let limit = match options.wait {
             Duration::ZERO => Duration::MAX,
             wait => wait.saturating_add(GRACE),
@@ -95,6 +102,7 @@ impl Client {
         let client = self.with_timeout(self.timeout.min(limit));
         let taken = timeout(limit, client.take_lock(&name, options)).await;
         let (mut claim, until) = taken.unwrap_or_else(|_| Err(no_response(limit)))?;
+        // Move the token into a claim that has the caller's timeout, not the shortened one.
         let claim = Claim::new(self, ClaimKind::Lock, name.clone(), claim.take());
         let (sender, receiver) = watch::channel(Some(until));
         let renewal = renew(self.in_background(), name, claim.token, options.ttl, sender);
@@ -123,7 +131,8 @@ impl Client {
                     begun = Instant::now();
                     held = self.wait_in_queue(&request, claim.token, left()).await?;
                 }
-                // The time to live counts from some moment since the call began.
+                // The lock was granted at an unknown time since `begun`. If that is long ago, renew
+                // the lock to learn how long it lasts.
                 if held && begun.elapsed() >= ttl / RENEWALS {
                     begun = Instant::now();
                     self.in_background().keep_lock(name, claim.token, ttl).await?;
@@ -136,7 +145,7 @@ impl Client {
                     let _ = timeout_at(called + wait + GRACE / 2, claim.release()).await;
                     return Err(held_by_another());
                 }
-                // The place in the queue has expired.
+                // The position in the queue has expired. Join again.
                 Err(error) if error.is_not_held() => claim.token = 0,
                 Err(error) => return Err(error),
             }
@@ -169,13 +178,13 @@ impl Client {
                 }
             }
         };
-        // The read of `while_available` tells why there is no response.
+        // In an outage, the probe of `while_available` supplies the error.
         let limit = self.timeout.max(wait);
         let joined = timeout(limit, self.while_available(&request.name, joined)).await;
         joined.unwrap_or_else(|_| Err(no_response(limit)))
     }
 
-    /// Waits for a part of `wait`. Returns whether the token holds the lock.
+    /// Long-polls once, for at most `wait`. Returns whether the token holds the lock.
     async fn wait_in_queue(
         &self,
         request: &pb::LockRequest,
@@ -193,6 +202,7 @@ impl Client {
         }
     }
 
+    /// Renews the lock for another `ttl`.
     async fn keep_lock(&self, name: &Bytes, token: u64, ttl: Duration) -> Result<(), ClientError> {
         let request = pb::KeepAliveRequest {
             name: name.clone(),
@@ -212,7 +222,7 @@ fn no_response(limit: Duration) -> ClientError {
     ))
 }
 
-/// The error of a node for a caller that does not wait.
+/// The error after the wait has ended. It is the one that a node returns for a held lock.
 fn held_by_another() -> ClientError {
     ClientError::Refused(Box::new(Refusal {
         code: Code::FailedPrecondition,
@@ -234,6 +244,7 @@ async fn renew(
 ) {
     let held_until = || *until.borrow();
     while let Some(end) = held_until() {
+        // `end - ttl` is when the last successful request began.
         sleep_until(end - ttl + ttl / RENEWALS).await;
         let begun = Instant::now();
         match client.keep_lock(&name, token, ttl).await {

@@ -1,10 +1,13 @@
 //! A near cache: keeps values in this process, so that most reads need no network.
 //!
 //! # How it stays coherent
-//! A watch removes each key that changes. The watch may be late, so the cache must know how old its
-//! knowledge is. For that it reads the cluster's revision from time to time (a *mark*): once the
-//! watch has passed that revision, the cache knows of every write that was acknowledged before the
-//! mark was sent. If this is longer ago than the caller allows, reads go to the cluster.
+//! A watch removes each key that changes. The watch may lag, so the cache must bound its staleness.
+//! It does so by *marks*: a mark is the time at which a linearizable read was sent, and the
+//! revision that the read returned. Once the watch has passed that revision, the cache knows of
+//! every write that was acknowledged before that time. If that time is longer ago than
+//! `max_staleness`, reads go to the cluster.
+//!
+//! Beyond its capacity, the cache evicts in FIFO order with a second chance (CLOCK).
 //!
 //! # Invariants
 //! 1. A value is kept only if the watch has reported no change after the revision at which it was
@@ -28,7 +31,7 @@ use super::{
     Client, ClientError, GetResult, Hash, Versioned, WatchOptions, remote::lock, watch::Progress,
 };
 
-/// Marks are sent this many times within the longest staleness, if the cache is used.
+/// While the cache is used, it reads a mark this many times within `max_staleness`.
 const MARKS: u32 = 4;
 /// Counted bytes of an entry besides its key and value.
 const OVERHEAD: usize = 128;
@@ -36,7 +39,7 @@ const OVERHEAD: usize = 128;
 const MAX_MARKS: usize = 64;
 /// Pause before a new watch.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The same once the keyspace is spread. Only an operator can change that.
+/// Pause before a new watch if a spread keyspace refuses it. Only an operator can change that.
 const SPREAD_PAUSE: Duration = Duration::from_secs(10);
 
 /// Options of a near cache.
@@ -73,6 +76,7 @@ pub struct NearStats {
 /// Keeps the values of a keyspace in this process. See [`Client::near_cache`].
 pub struct NearCache {
     shared: Arc<Shared>,
+    /// The task that follows the watch and reads marks.
     updates: JoinHandle<()>,
 }
 
@@ -88,6 +92,7 @@ impl Drop for NearCache {
     }
 }
 
+/// What the cache shares with its background task.
 struct Shared {
     client: Client,
     options: NearOptions,
@@ -99,23 +104,25 @@ struct CachedValue {
     value: Option<Versioned>,
     /// When its time to live ends at the earliest.
     until: Option<Instant>,
-    /// Its place in the order. An older place of the same key does not count.
+    /// Identifies this insertion in `Entries::order`. Items there with an older id are stale.
     place: u64,
-    /// Whether it was read since the hand passed it.
+    /// Whether the value was read since eviction last passed it.
     used: bool,
 }
 
+/// The cached values, and the knowledge of how stale they may be.
 #[derive(Default)]
 struct Entries {
     cached: HashMap<Bytes, CachedValue>,
-    /// The order of eviction: a used entry gets a second round.
+    /// The eviction queue: keys with their insertion ids, the oldest first.
     order: VecDeque<(Bytes, u64)>,
+    /// The id of the latest insertion.
     places: u64,
     bytes: usize,
     /// Keys that are being read from the cluster.
     reading: HashMap<Bytes, Readers>,
-    /// The number of the present watch. What was read before it began must not be kept: nothing
-    /// reports the changes in between.
+    /// The generation of the watch, which rises whenever the cache is cleared. A read that began in
+    /// an earlier generation must not be cached: no watch has reported the changes in between.
     watch: u64,
     /// The watch has reported all changes up to this revision.
     watched: u64,
@@ -132,7 +139,7 @@ struct Entries {
 #[derive(Default)]
 struct Readers {
     count: usize,
-    /// The revision of the key's last change since the first of them began.
+    /// The revision of the key's last change since the first of these reads began; 0 for none.
     changed: u64,
 }
 
@@ -196,7 +203,7 @@ impl NearCache {
         if entries.watch == reading.watch {
             entries.keep(&key, &result, sent, shared.options.capacity);
         }
-        // It locks the entries when it ends.
+        // Dropping `reading` locks the entries, so unlock them first.
         drop(entries);
         drop(reading);
         Ok(result.found)
@@ -244,7 +251,8 @@ impl Shared {
         Progress::begin(&self.client, options, *max_staleness / MARKS).await
     }
 
-    /// Forgets keys that change, for ever.
+    /// Removes the keys that change, for ever. If the watch fails, clears the cache and watches
+    /// again.
     async fn follow(&self, mut watch: Progress) {
         loop {
             match watch.more().await {
@@ -305,7 +313,7 @@ impl Entries {
         Some(found.value.clone())
     }
 
-    /// A read that was sent at this time has returned this revision.
+    /// Records a mark: a read that was sent at `sent` has returned `revision`.
     fn marked(&mut self, sent: Instant, revision: u64) {
         if revision <= self.watched {
             self.fresh = self.fresh.max(Some(sent));
@@ -316,7 +324,7 @@ impl Entries {
         }
     }
 
-    /// Takes what the watch has received.
+    /// Applies the changes that the watch has received, and its progress.
     fn follow(&mut self, watch: &mut Progress) {
         for change in watch.take() {
             let revision = change.position.map_or(u64::MAX, |position| position.revision);
@@ -325,6 +333,7 @@ impl Entries {
         self.watched_until(watch.complete_revision());
     }
 
+    /// Removes a key that has changed, and tells the reads of that key in progress.
     fn changed(&mut self, key: &Bytes, revision: u64) {
         self.remove(key);
         if let Some(readers) = self.reading.get_mut(key) {
@@ -361,7 +370,7 @@ impl Entries {
         {
             self.pass(key, place);
         }
-        // Places of removed keys must not pile up.
+        // The queue's stale items must not pile up.
         if self.order.len() > 2 * self.cached.len() + 64 {
             let cached = &self.cached;
             self.order
@@ -369,7 +378,8 @@ impl Entries {
         }
     }
 
-    /// Evicts the key at this place, or gives it another round if it was used.
+    /// Handles an item from the front of the eviction queue: evicts its key, or requeues a used
+    /// one.
     fn pass(&mut self, key: Bytes, place: u64) {
         match self.cached.get_mut(&key) {
             Some(cached) if cached.place == place && cached.used => {
@@ -387,6 +397,7 @@ impl Entries {
         }
     }
 
+    /// Clears the values and marks, and begins a new generation of the watch.
     fn forget_all(&mut self) {
         let (stats, reading, watch) =
             (self.stats, std::mem::take(&mut self.reading), self.watch + 1);
@@ -394,7 +405,7 @@ impl Entries {
     }
 }
 
-/// A copy with memory of its own. What was received shares a buffer with the whole answer.
+/// A deep copy. A received value shares a buffer with the whole response, and would retain it.
 fn owned(found: &Versioned) -> Versioned {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     let fields = |hash: &Hash| hash.iter().map(|(name, value)| (copy(name), copy(value))).collect();

@@ -29,11 +29,11 @@ pub(super) fn stub(channel: Channel) -> CacheClient<Channel> {
 /// What a request does with the data.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Access {
-    /// Reads, this fresh.
+    /// Only reads, with this consistency.
     Read(Consistency),
     /// May change something.
     Write,
-    /// A batch with both. A transaction counts as a write.
+    /// A batch with both reads and writes. A transaction with both counts as `Write`.
     Mixed,
 }
 
@@ -67,7 +67,8 @@ macro_rules! sent {
     ($result:ty) => { Sent<$result> };
 }
 
-/// Implements the operations for a type that has `keyspace` and `send`.
+/// Implements the operations for `$sender`, which has the methods `keyspace_name` and `send`.
+/// `$returned` is one of the two macros above.
 macro_rules! operations {
     ($sender:ident, $returned:ident) => {
         impl $sender {
@@ -101,8 +102,8 @@ macro_rules! operations {
                 self.send(Access::Read(consistency), request, |answer| Ok(answer.into())).await
             }
 
-            /// Sets a key (1 to 4,096 bytes) to a value (0 to 1,048,576 bytes). The result arrives
-            /// once a majority has the write on disk.
+            /// Sets a key (1 to 4,096 bytes) to a value, which may be empty and must be within the
+            /// cluster's value limit. The result arrives once a majority has the write on disk.
             ///
             /// # Errors
             /// [`ClientError::OutcomeUnknown`] if the write may have been applied. Any other error
@@ -278,6 +279,7 @@ impl Client {
         }
     }
 
+    /// Sends a request with retries, and converts its response by `read`.
     pub(super) async fn send<Q: Piped + Write, T>(
         &self,
         access: Access,

@@ -106,6 +106,7 @@ pub struct PipelineBroken {
 #[derive(Debug)]
 pub struct Pipeline {
     shared: Arc<Shared>,
+    /// Becomes true when the task that receives the responses ends.
     ended: watch::Receiver<bool>,
     /// Reads the cluster's limits.
     client: Client,
@@ -113,6 +114,7 @@ pub struct Pipeline {
     message_bytes: AtomicUsize,
 }
 
+/// What the pipeline shares with the transport and the receiving task.
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
@@ -127,6 +129,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The id of the newest operation.
     last_id: u64,
     /// Not taken by the transport yet.
     outbox: VecDeque<pb::PipelineRequest>,
@@ -141,12 +144,14 @@ struct State {
     transport: Option<Waker>,
 }
 
+/// An operation that waits for its response.
 #[derive(Debug)]
 struct Waiting {
     id: u64,
     kind: Kind,
     since: Instant,
     reply: oneshot::Sender<Result<Answer, ClientError>>,
+    /// The operation's permits of both semaphores, held until its response arrives.
     _room: [OwnedSemaphorePermit; 2],
 }
 
@@ -158,7 +163,7 @@ pub struct Sent<T> {
     read: Read<T>,
 }
 
-/// Converts the answer to an operation.
+/// Converts an operation's response into its result.
 type Read<T> = Box<dyn FnOnce(Answer) -> Result<T, ClientError> + Send>;
 
 fn wrong_type<T>() -> Result<T, ClientError> {
@@ -335,6 +340,8 @@ impl Pipeline {
         Ok(())
     }
 
+    /// Waits for capacity, numbers the request, and puts it into the outbox. The returned future
+    /// converts the response by `read`.
     pub(super) async fn send<Q: Piped, T>(
         &self,
         access: Access,
@@ -342,6 +349,7 @@ impl Pipeline {
         read: impl FnOnce(Q::Answer) -> Result<T, ClientError> + Send + 'static,
     ) -> Result<Sent<T>, ClientError> {
         let operation = Some(request.operation());
+        // The id is assigned below. Until then, the longest id gives an upper bound of the length.
         let mut request = pb::PipelineRequest { id: u64::MAX, operation };
         let bytes = request.encoded_len();
         if bytes > self.message_bytes.load(Relaxed) {
@@ -535,6 +543,7 @@ async fn receive(
                 Failure::TimedOut => ("no response in time".to_owned(), None),
             },
             Err(_) => {
+                // The timer also fires on an idle pipeline, or for an operation that began later.
                 let late = lock(&shared.state)
                     .waiting
                     .front()

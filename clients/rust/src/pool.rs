@@ -1,5 +1,8 @@
 //! Chooses where to send a call: the known endpoints, the leader, and the order of attempts.
 //!
+//! An endpoint is *configured* by the caller, or *learned* from the member list. While calls are
+//! made, the pool refreshes the members, the leader and the shards in the background.
+//!
 //! Invariants:
 //! * Configured endpoints come first in the list and are never removed.
 //! * The list is bounded.
@@ -35,7 +38,8 @@ const MAX_LEARNED: usize = 64;
 /// How often to look up the leader while calls are made and none is known.
 const REFRESH_UNKNOWN: Duration = Duration::from_millis(250);
 
-/// How often to list the shards while one of them has no known leader. A list may take this long.
+/// How often to list the shards while one of them has no known leader. Listing them may itself take
+/// this long.
 const RELIST_UNKNOWN: Duration = Duration::from_secs(1);
 
 /// Which node a call prefers.
@@ -54,7 +58,7 @@ pub(super) enum Prefer {
 }
 
 impl Prefer {
-    /// For a call whose keys are in the hash slot of this one.
+    /// For a call whose keys are all in the hash slot of `key`.
     pub(super) fn owner_of(key: &[u8]) -> Self {
         Self::Owner(partition(key))
     }
@@ -67,9 +71,11 @@ pub(super) struct Pool {
     /// The only shard whose nodes are called; `None` for any.
     shard: Option<u32>,
     routes: Mutex<Routes>,
+    /// The round-robin counter for `Prefer::Any`.
     turn: AtomicUsize,
 }
 
+/// What the pool has learned about the cluster.
 #[derive(Debug, Default)]
 struct Routes {
     /// Configured endpoints first.
@@ -117,7 +123,8 @@ impl Pool {
         }
     }
 
-    /// A pool for one shard: its members, and the configured endpoints if they lead to it.
+    /// A pool that calls only the nodes of one shard. It starts with the configured endpoints and
+    /// the shard's members. An endpoint that leads to another shard fails when it connects.
     pub(super) fn on_shard(&self, shard: &Shard) -> Self {
         let all = Self::new(self.configured(), self.options.clone());
         let pool = Self { shard: Some(shard.number), ..all };
@@ -177,7 +184,7 @@ impl Pool {
         lock(&self.routes).leader(prefer, keyspace).filter(is_ready).cloned()
     }
 
-    /// Makes the connection of an endpoint that has this index.
+    /// Opens an endpoint's connection with this index, and learns the members from the node.
     ///
     /// # Errors
     /// Why no connection could be made.
@@ -229,7 +236,7 @@ impl Pool {
         let now = Instant::now();
         routes.asked = Some(now);
         if self.shard.is_none() {
-            // A client that ends soon never needs to know the shards.
+            // Delay the first listing: a short-lived client never needs to know the shards.
             routes.list_at.get_or_insert(now + REFRESH_UNKNOWN);
         }
         let mut leader = None;
@@ -342,6 +349,7 @@ impl Pool {
     }
 }
 
+/// Asks any connected node for the members and the leader.
 async fn refresh(pool: Weak<Pool>) {
     let answered = ask_any(&pool, MembersRequest {}).await;
     if let (Some((remote, answer)), Some(pool)) = (answered, pool.upgrade()) {
@@ -349,7 +357,8 @@ async fn refresh(pool: Weak<Pool>) {
     }
 }
 
-/// Lists the shards, if there are several. Every release answers the first question.
+/// Lists the shards, if there are several. It asks for the status first, because older releases
+/// lack ListShards.
 async fn list_shards(pool: Weak<Pool>) {
     let Some((_, status)) = ask_any(&pool, StatusRequest {}).await else { return };
     let mut shards = Vec::new();

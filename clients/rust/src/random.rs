@@ -1,4 +1,5 @@
-//! Random numbers without a crate: for pauses, and for questions that must be hard to guess.
+//! Random numbers without a crate: for backoff jitter, and for DNS queries that must be hard to
+//! guess.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 

@@ -1,9 +1,10 @@
 //! Ends an attempt at a node that is silent or not ready, while another node is ready.
 //!
 //! A node without a quorum holds a call until its deadline, and still replies to pings. A shorter
-//! limit for each attempt would also end calls that are only slow. So a call that has waited for
-//! a while asks for the status of its node. It stays if no other node of that shard is ready: the
-//! node's own error will say whether a write was applied.
+//! limit for each attempt would also end calls that are only slow. So a call that has waited for a
+//! while asks for the status of its node, and may then *leave* the node to try another. The call
+//! stays if no other node of that shard is ready: the node's own error will say whether a write was
+//! applied.
 
 use std::{
     pin::pin,
@@ -32,7 +33,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct LastCheck(Mutex<Option<(Instant, bool)>>);
 
 impl Pool {
-    /// Waits for an attempt until `deadline`, or until its node should be left.
+    /// Waits for the result of an attempt. Returns `None` at `deadline`, or earlier if the call
+    /// `may_leave` its node and should do so.
     pub(super) async fn wait_for_attempt<A>(
         self: &Arc<Self>,
         connection: &Connection,
@@ -66,6 +68,8 @@ impl Pool {
         Some(answer)
     }
 
+    /// Whether the node is unready or silent while another node is ready. The verdict is cached for
+    /// `INTERVAL`.
     async fn should_leave(self: &Arc<Self>, connection: &Connection) -> bool {
         let mut last = connection.link().last_check.0.lock().await;
         if let Some((_, should_leave)) = last.filter(|(at, _)| at.elapsed() < INTERVAL) {
@@ -84,6 +88,8 @@ impl Pool {
         should_leave
     }
 
+    /// Whether a ready node responds on any connection but `than`. With a `shard`, only its nodes
+    /// count.
     async fn is_another_ready(self: &Arc<Self>, than: &Connection, shard: Option<u32>) -> bool {
         for remote in self.order(Prefer::Leader, "") {
             if let Some(other) = self.other_status(&remote, than).await
@@ -96,7 +102,8 @@ impl Pool {
         false
     }
 
-    /// The status of the node at an endpoint, on any connection but this one.
+    /// The status of the node at `remote`. `None` if it does not respond, or if `than` is still a
+    /// current connection to `remote`.
     async fn other_status(
         self: &Arc<Self>,
         remote: &Arc<Remote>,
@@ -111,7 +118,7 @@ impl Pool {
 
     async fn status(&self, connection: &Connection) -> Option<StatusResponse> {
         let asked = ask(connection.channel.clone(), &StatusRequest {});
-        // Longer than a health check that begins at the same time, whose verdict is then known.
+        // Outlast the health check that began at the same time, so that `is_silent` is up to date.
         timeout(self.max_silence() + INTERVAL / 5, asked).await.ok()?.ok()
     }
 }

@@ -1,4 +1,7 @@
-//! One endpoint: its connections and its health.
+//! One endpoint (`Remote`): its connections and its health.
+//!
+//! An endpoint is *down* after a failed connection or a timeout, and *unready* if its node says so.
+//! `health` rechecks such an endpoint, on the schedule that this file keeps.
 //!
 //! Each new connection is verified with a Members request, so a wrong address is found before any
 //! write goes there. Concurrent calls that need the same connection share one attempt and its
@@ -64,8 +67,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// The first pause between two checks of an endpoint that is down. It doubles with each check.
 const FIRST_RECHECK: Duration = Duration::from_millis(100);
-/// The same for an address that was learned from the members and has never responded. It may be
-/// unreachable from here.
+/// The first pause for an address that was learned from the members and has never responded. It may
+/// be unreachable from here.
 const FIRST_RECHECK_UNREACHED: Duration = Duration::from_secs(5);
 /// The longest pause for a configured endpoint.
 const MAX_RECHECK: Duration = Duration::from_secs(1);
@@ -78,10 +81,11 @@ const WAITING_CONNECTIONS: usize = 4;
 /// Which connections of an endpoint a call uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// Those of [`Options::connections`].
+    /// The connections for ordinary calls, as many as [`Options::connections`].
     Calls,
-    /// Those for calls that wait for other clients. A node serves a limited number of calls on each
-    /// connection. If all of them waited, the call that they wait for could not be sent.
+    /// The connections for calls that wait for other clients. A node serves a limited number of
+    /// calls on each connection. If all of them waited, the call that they wait for could not be
+    /// sent.
     Waiting,
 }
 
@@ -91,7 +95,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A connection that shows the client's token with each request.
+/// A tonic channel that adds the client's token to each request.
 #[derive(Debug, Clone)]
 pub(super) struct Channel {
     transport: transport::Channel,
@@ -148,10 +152,12 @@ pub(super) struct Remote {
     pub(super) endpoint: Endpoint,
     /// Given by the caller, not learned from the members.
     pub(super) configured: bool,
-    /// Those of [`Lane::Calls`] come first.
+    /// One cell for each connection, filled on first use. To replace a connection, an empty cell is
+    /// swapped in. The cells of [`Lane::Calls`] come first.
     connections: Vec<Mutex<Arc<OnceCell<Channel>>>>,
+    /// The number of cells of [`Lane::Calls`].
     call_connections: usize,
-    /// The turn in each lane.
+    /// The round-robin counter of each lane.
     next: [AtomicUsize; 2],
     state: Mutex<State>,
     /// The address at which another node last saw this one, used when its host name does not
@@ -159,8 +165,10 @@ pub(super) struct Remote {
     last_ip: Arc<Mutex<Option<IpAddr>>>,
 }
 
+/// The health of an endpoint.
 #[derive(Debug, Default)]
 struct State {
+    /// The Raft id of the node that last responded here; `None` if none ever has.
     node_id: Option<u64>,
     is_down: bool,
     is_unready: bool,
@@ -173,6 +181,7 @@ struct State {
 }
 
 impl State {
+    /// Marks the endpoint as up. If its node is not ready, schedules a recheck.
     fn responded(&mut self, is_ready: bool) {
         (self.is_down, self.is_unready, self.rechecks) = (false, !is_ready, 0);
         self.recheck_at = (!is_ready).then(|| {
@@ -199,6 +208,8 @@ pub(super) struct Connection {
     pub(super) remote: Arc<Remote>,
     pub(super) channel: Channel,
     index: usize,
+    /// The cell that held `channel`. The connection is current while `remote` has this cell at
+    /// `index`.
     cell: Arc<OnceCell<Channel>>,
 }
 
@@ -226,8 +237,8 @@ impl Remote {
         }
     }
 
-    /// Returns a connection, and the node's first answer if the connection is new. With a `shard`,
-    /// the node must belong to it.
+    /// Returns the connection with this index, and the node's member list if the connection is new.
+    /// `check` may reject that list. With a `shard`, the node must belong to that shard.
     ///
     /// # Errors
     /// Why no connection could be made. The endpoint then counts as down.
@@ -281,6 +292,8 @@ impl Remote {
         }
     }
 
+    /// The last failure to connect, if it came after `begun`. Calls that have waited for that
+    /// attempt share its failure, and do not dial again.
     fn refused_since(&self, begun: Instant) -> Option<ConnectFailure> {
         let state = lock(&self.state);
         state
@@ -290,6 +303,7 @@ impl Remote {
             .map(|(_, failure)| failure.clone())
     }
 
+    /// Marks the endpoint as down, and stores the failure for the calls that wait.
     fn refuse(&self, failure: ConnectFailure) -> ConnectFailure {
         self.mark_down();
         lock(&self.state).refused = Some((Instant::now(), failure.clone()));
@@ -372,7 +386,7 @@ impl Connection {
     }
 
     /// Whether the node refused a token that was replaced on disk since the connection was made.
-    /// The next connection shows the new one.
+    /// The next connection sends the new token.
     pub(super) fn shows_old_token(&self, refusal: &Refusal, options: &Options) -> bool {
         refusal.code == Code::Unauthenticated
             && refusal.applied == Applied::No
@@ -474,8 +488,8 @@ async fn dial(
     }
 }
 
-/// TLS for a new connection, and the header that shows the client's token. The files are read for
-/// each connection.
+/// The TLS settings and the Authorization header for a new connection. The files are read for each
+/// connection.
 pub fn credentials(
     keys: Option<&ClientKeys>,
 ) -> Result<(Option<DialTls>, Option<HeaderValue>), ClientError> {
@@ -483,7 +497,7 @@ pub fn credentials(
     Ok((tls, authorization(keys)?))
 }
 
-/// The header that shows the client's token.
+/// The Authorization header with the client's token.
 fn authorization(keys: Option<&ClientKeys>) -> Result<Option<HeaderValue>, ClientError> {
     let Some(keys) = keys else { return Ok(None) };
     let Some(token) = keys.token()? else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! The attempts of one call.
+//! The retry loop of one call: which endpoint to try, for how long, and what to do after a failure.
 //!
 //! A round tries every endpoint once, the preferred one first. Between rounds, the client waits for
 //! a random time whose upper limit doubles. [`decide`] alone decides what to retry:
@@ -42,11 +42,11 @@ use crate::{net::UnaryCall, proto::Unary, random};
 /// deadline may cut it short.
 const LEAST_ATTEMPT: Duration = Duration::from_millis(100);
 
-/// From this size on, sending a request may take the call's whole time.
+/// From this size on, one attempt may take the call's whole time.
 const LARGE_REQUEST_BYTES: usize = 64 << 10;
 
-/// A node keeps 480 streams open on a connection. If it is busy after it has accepted this many,
-/// further calls use a new connection.
+/// A node allows 480 open streams on a connection. If it refuses a call as busy after the client
+/// has opened this many there, further calls use a new connection.
 const MANY_STREAMS: u64 = 256;
 
 /// What a call does, which decides what may be retried.
@@ -65,7 +65,7 @@ pub(super) enum Kind {
 enum Next {
     /// Try the next endpoint. Return this error if there is no time left.
     OtherEndpoint(ClientError),
-    /// Wait, then try the next endpoint.
+    /// Back off, with the node's `retry_after` as a lower bound. Then try the next endpoint.
     Wait(ClientError, Option<Duration>),
     /// The write may have been applied. Send it to the next endpoint to find out.
     Resend(String),
@@ -78,21 +78,27 @@ struct Attempts {
     deadline: Instant,
     /// Time limit of the whole call.
     timeout: Duration,
+    /// The endpoints that have failed in this round.
     tried: Vec<Arc<Remote>>,
+    /// The number of backoffs so far. Each doubles the upper limit of the next.
     rounds: u32,
+    /// The number of attempts that had a connection.
     count: u32,
+    /// The error to return if the call gives up now.
     last: Option<ClientError>,
     /// The latest reason why an attempt may have been applied.
     unknown: Option<String>,
     /// Whether every attempt of this round failed to connect.
     none_reached: bool,
+    /// A busy node's `retry_after`, for the next backoff.
     hint: Option<Duration>,
 }
 
 /// An attempt in progress.
 type Attempt<A> = BoxFuture<'static, Result<A, Status>>;
 
-/// An attempt that a write has left for another node. Its reply may still come.
+/// An attempt of a write in a session, whose node was not ready. The write has gone on to another
+/// node, but this attempt's reply may still come.
 struct LeftAttempt<A> {
     remote: Arc<Remote>,
     sent: Attempt<A>,
@@ -121,6 +127,7 @@ impl Client {
         read_answer(kind, answer)
     }
 
+    /// Sends an encoded request with retries, and returns the encoded response.
     async fn exchange(
         &self,
         deadline: Instant,
@@ -169,6 +176,8 @@ impl Client {
     ) -> Result<A, ClientError> {
         self.pool.refresh_if_due();
         let mut attempts = Attempts::new(deadline);
+        // Whether the call may abandon an unready node. A plain write cannot be sent twice, and
+        // `First` and `Node` calls need no quorum.
         let may_leave = kind != Kind::Write && !matches!(prefer, Prefer::First | Prefer::Node(_));
         let mut left_behind = Vec::new();
         let error = loop {
@@ -188,6 +197,7 @@ impl Client {
                     return Ok(answer);
                 }
                 Some(Err(status)) => classify(&status),
+                // The call has left its node before the deadline (`readiness`).
                 None if Instant::now() < deadline => {
                     let why = format!("{} is not ready", connection.remote.endpoint);
                     attempts.failed(&connection.remote, ClientError::Unreachable(why));
@@ -213,8 +223,8 @@ impl Client {
         self.fail(attempts, error, left_behind).await.map_err(|error| error.naming(&self.keyspace))
     }
 
-    /// Ends a call whose last attempt has failed. Unless that proves the outcome, only the replies
-    /// of the nodes that a write has left can tell whether it was applied.
+    /// Ends a call whose last attempt has failed with `error`. Unless that error proves the write's
+    /// outcome, waits for the attempts in `left_behind`, whose replies may still prove it.
     async fn fail<A>(
         &self,
         mut attempts: Attempts,
@@ -361,7 +371,8 @@ impl Client {
     }
 }
 
-/// A call with the client's limit for answers. The request's own value is free again.
+/// Encodes a request, with the client's limit for responses. Consumes the request to free its
+/// memory.
 pub(super) fn unary<Q: Unary>(request: Q) -> UnaryCall {
     UnaryCall::new(&request, MAX_ANSWER_BYTES)
 }
@@ -403,6 +414,7 @@ impl Attempts {
         self.last = Some(error);
     }
 
+    /// Records a failure to connect.
     fn unreached(&mut self, remote: &Arc<Remote>, error: ClientError) {
         self.tried.push(Arc::clone(remote));
         self.last = Some(match (self.last.take(), error) {
@@ -455,7 +467,7 @@ impl Attempts {
         let most =
             options.backoff.saturating_mul(1 << self.rounds.min(16)).min(options.max_backoff);
         self.rounds = self.rounds.saturating_add(1);
-        // A lower limit prevents a busy loop.
+        // The jitter is 20 to 100 % of the upper limit. The lower bound prevents a busy loop.
         let random = most / 1000 * (200 + random::below(801) as u32);
         let wait = random.max(self.hint.take().unwrap_or_default().min(options.max_backoff));
         // An attempt cut off by the deadline would make the outcome unknown. The last answer tells
@@ -543,6 +555,7 @@ fn decide(kind: Kind, remote: &Remote, failure: Failure, timeout: Duration) -> N
     }
 }
 
+/// The part of `decide` for an error that a node returned.
 fn after_refusal(kind: Kind, refusal: Refusal) -> Next {
     if kind != Kind::Read && refusal.applied == Applied::Unknown {
         return match kind {

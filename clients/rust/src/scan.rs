@@ -1,4 +1,7 @@
-//! Scan: a stream of keys that reports an error if it is incomplete.
+//! Scans of keys: page by page (`scan_page`), or as one stream (`scan`).
+//!
+//! A stream that is cut off resumes after its last key if the options allow it, and else ends with
+//! an error. A large collection arrives in several parts, which the client joins into one entry.
 
 use std::{
     collections::VecDeque,
@@ -26,7 +29,7 @@ use super::{
 };
 use crate::proto::v1 as pb;
 
-/// Reconnects without a new key in between.
+/// The most reconnects without a new key in between.
 const MAX_RESUMES: u32 = 8;
 
 /// The keys of a scan in byte order. The stream ends only after the last key; if it is cut off, it
@@ -152,7 +155,7 @@ impl Client {
         Scan { entries: self.entries(options, elements).map_ok(entry).boxed() }
     }
 
-    /// The entries of a scan, each with its revision.
+    /// The entries of a scan, each with its revision. `elements` also requests collections.
     pub(super) fn entries(
         &self,
         options: ScanOptions,
@@ -203,7 +206,8 @@ pub(super) fn entry_of(entry: pb::Entry, revision: u64) -> Entry {
     }
 }
 
-/// Joins the parts of an entry, of which `begun` has the earlier ones. Returns it once it is whole.
+/// Joins the parts of an entry. `begun` holds the earlier parts. Returns the entry after its last
+/// part.
 fn join(begun: &mut Option<pb::Entry>, mut entry: pb::Entry) -> Option<pb::Entry> {
     if let Some(mut earlier) = begun.take() {
         if let (Some(all), Some(more)) = (&mut earlier.elements, entry.elements) {
@@ -268,7 +272,7 @@ impl Progress {
                 }
                 Ok(Ok(None)) => "the stream ended early".to_owned(),
                 Ok(Err(status)) => match classify(&status) {
-                    // Another node may answer, or this one at another revision.
+                    // A refusal is final, unless another node or a later revision may help.
                     Failure::Answered(refusal)
                         if !(matches!(refusal.code, Code::Unavailable | Code::Unknown)
                             || self.options.resume && refusal.reason == "PAGE_EXPIRED") =>

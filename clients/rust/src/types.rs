@@ -1,4 +1,4 @@
-//! Requests and results. The generated protobuf types stay internal.
+//! The options and results of data operations, and their conversions to and from protobuf messages.
 
 use std::time::Duration;
 
@@ -424,8 +424,8 @@ pub(super) fn left(ttl_ms: Option<i64>) -> Option<Duration> {
 /// Converts a duration to whole milliseconds, rounded up so that nothing expires early.
 ///
 /// # Errors
-/// [`ClientError::Invalid`] for 0, which has another meaning on the wire, and for more than 100
-/// years.
+/// [`ClientError::Invalid`] for 0, which has another meaning on the wire, and for a time that
+/// overflows an `i64`. The node checks the limit of 100 years.
 pub(super) fn millis(what: &str, time: Duration) -> Result<i64, ClientError> {
     if time.is_zero() {
         return Err(ClientError::Invalid(format!("{what} is 0; give 1 ms or more")));
@@ -566,6 +566,7 @@ pub(super) fn touch_request(
     })
 }
 
+/// How the errors of `millis` name a TTL.
 const TTL: &str = "the TTL";
 
 /// Builds an operation of a batch. In a transaction, `keyspace` is empty.
@@ -605,7 +606,8 @@ pub(super) fn batch_operation(
     Ok(pb::BatchOperation { operation: Some(operation) })
 }
 
-/// Which operations return an optional value. Their answers alone do not show this.
+/// For each operation of a batch or a branch, whether it is a Touch that returns the value. The
+/// response alone does not show this.
 pub(super) struct Expected(Vec<bool>);
 
 impl Expected {

@@ -1,4 +1,8 @@
-//! Watch: the changes of keys as a stream, which goes on at another node if its node fails.
+//! Watch: the changes of keys as a stream, which resumes on another node if its node fails.
+//!
+//! Each response has a *position* in the history of changes, from which the client reconnects. A
+//! watch may begin with the *present entries*, the keys that exist already. During these it has no
+//! position, and cannot resume.
 
 use std::{
     collections::VecDeque,
@@ -90,7 +94,7 @@ impl FromStr for Origin {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // An origin that was cut off would pass for that of other keyspaces.
+        // Each hash has 13 hex digits. A truncated one would look like that of other keyspaces.
         let number =
             |digits: &str| u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 13);
         let both = text.split_once('-').and_then(|(one, other)| number(one).zip(number(other)));
@@ -202,9 +206,10 @@ pub(super) struct Progress {
     options: WatchOptions,
     /// How often the node reports its position; zero for its default.
     report_every: Duration,
-    /// Of the last response. `None` while the present entries come.
+    /// The position from which to resume. `None` while the present entries come.
     position: Option<pb::WatchPosition>,
-    /// Of the first response. Nodes of release 0.3 do not check the origin of a position.
+    /// The cluster id in the first response. The client compares later ones with it, because nodes
+    /// of release 0.3 do not check the origin of a position.
     cluster_id: Option<String>,
     stream: Option<Streaming<pb::WatchResponse>>,
     /// Received, but not returned yet.
@@ -212,6 +217,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// Opens a watch, and waits for its first response. From then on, it misses no change.
     pub(super) async fn begin(
         client: &Client,
         options: WatchOptions,
@@ -232,7 +238,7 @@ impl Progress {
         let begun = async {
             loop {
                 match progress.receive().await {
-                    // A proxy has ended the stream. The errors of a node have a reason.
+                    // Not a node's error, which would be `Refused`: a proxy has ended the stream.
                     Err(ClientError::Broken(_)) => sleep(PAUSE).await,
                     done => return done,
                 }
@@ -254,7 +260,8 @@ impl Progress {
         }
     }
 
-    /// Waits for a response. It may have no changes, only a position.
+    /// Waits for the next response, and reconnects as needed. The response may have only a
+    /// position.
     pub(super) async fn more(&mut self) -> Result<(), ClientError> {
         loop {
             let done = match self.stream {
@@ -280,9 +287,10 @@ impl Progress {
         std::mem::take(&mut self.changes)
     }
 
-    /// All changes up to this revision were received.
+    /// The highest revision whose changes were all received.
     pub(super) fn complete_revision(&self) -> u64 {
         self.position.map(Position::from).map_or(0, |position| match position.changes {
+            // The position is after all changes of its revision.
             u32::MAX => position.revision,
             _ => position.revision.saturating_sub(1),
         })

@@ -1,6 +1,7 @@
-//! The errors of Larder, grouped by what the caller should do next.
+//! The server's errors, grouped by what the caller should do next.
 //!
-//! `api` maps errors to gRPC, and `cmd` to exit codes.
+//! A [`Rejection`] is the state machine's refusal of a command. An [`Error`] is any failure of a
+//! request, and may wrap a rejection. `api` maps errors to gRPC, and `cmd` to exit codes.
 
 #[cfg(feature = "client")]
 mod from_client;
@@ -47,7 +48,7 @@ pub enum Rejection {
          split it over several keys"
     )]
     HashTooLarge,
-    /// Client writes are refused until every founder has acknowledged an entry.
+    /// Client writes are refused until every seed has acknowledged an entry.
     #[error(
         "the cluster is not open yet: not every seed has acknowledged an entry; start the missing \
          seeds, then try again"
@@ -130,7 +131,7 @@ pub enum Rejection {
     /// Another leader was elected before the write took effect.
     #[error("another leader was elected before the write took effect; send it again")]
     TooLate,
-    /// Another shard has the keyspace. The node passes the request on.
+    /// Another shard owns the keyspace. The node forwards the request.
     #[error("the keyspace has moved to shard {shard}; nothing was applied; try again")]
     Elsewhere {
         /// The shard, as far as this one knows.
@@ -139,13 +140,13 @@ pub enum Rejection {
     /// No single shard serves all partitions that the request needs. The node splits it.
     #[error("partitions of the keyspace are moving between shards; nothing was applied; try again")]
     Apart {
-        /// One that this shard does not serve.
+        /// A partition that this shard does not serve.
         partition: u8,
     },
     /// A spread keyspace has the request's keys in several hash slots: [`Self::cross_slot`].
     #[error("{0}")]
     CrossSlot(Box<str>),
-    /// The keyspace waits for the end of its move, and so does the node with the request.
+    /// The keyspace is frozen for its move. The node holds the request until the move ends.
     #[error(
         "the keyspace is moving to another shard, which has not taken it over yet; nothing was \
          applied; try again; `larder shards` shows what the move waits for"
@@ -418,7 +419,8 @@ pub enum Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// A request needs so many bytes. Free memory changes with the load, so a retry may succeed.
+    /// The error for a request that needs `bytes` of memory, more than is free. Free memory changes
+    /// with the load, so a retry may succeed.
     pub fn no_memory(bytes: usize) -> Self {
         Self::ResourceExhausted(format!(
             "the request needs {} MiB of memory or more, and the node has less free memory now; \
@@ -428,9 +430,9 @@ impl Error {
         ))
     }
 
-    /// Whether the error of a command aborts its transaction or script, of which nothing is then
-    /// applied. Only an error that follows from the command's arguments and from what its keys have
-    /// is its own: the other commands take effect, and `pcall` catches it.
+    /// Whether a command's error aborts its transaction or script, of which nothing is then
+    /// applied. The exceptions are errors that follow only from the command's arguments and the
+    /// values of its keys: the other commands then take effect, and `pcall` catches the error.
     pub fn aborts(&self) -> bool {
         match self {
             Self::Invalid(_) => false,

@@ -2,16 +2,20 @@
 //!
 //! # Purpose
 //! The data and the buffers have limits of their own (`cluster::memory_budget`). All other memory
-//! is one shared reserve, and is measured. Snapshots, backups, moves, scans and long requests read
-//! frozen copies, which retain what writes replace meanwhile. Each has a [`Hold`] while it does.
+//! is one shared reserve, and is measured. Memory is *short* above one of two [`Watermarks`].
+//!
+//! Snapshots, backups, moves, scans and long requests read copy-on-write copies of the state, which
+//! retain the values that writes replace meanwhile. Such work has a [`Hold`] while it runs. A hold
+//! is *in the way* if memory is short and the hold may retain more than its allowance.
 //!
 //! # Rules
-//! - While memory [is short](is_short), background work does not rest, and scans lose their views.
-//! - Writes wait ([`backpressure`]) while memory is short and a hold is in the way.
+//! - While memory [is short](is_short), background work is not throttled, and scans lose their
+//!   views.
+//! - Writes wait ([`backpressure`]) while a hold is in the way.
 //! - Clients may borrow free memory, and give it back under [`Pressure`]. While memory is short,
 //!   their connections buffer little, and once it is [exhausted](exhaustion), they are closed.
 //! - The owner of a hold never waits for a write or for a client. So the wait always ends.
-//! - Each hold may retain 4 MiB. So a series of holds cannot stop all writes.
+//! - The hold of a copy has an allowance of 4 MiB. So a series of holds cannot stop all writes.
 //!
 //! Nothing here has an effect before [`set_limit`]. Several nodes in one process have no limit.
 
@@ -37,11 +41,11 @@ use self::meter::Meter;
 pub use self::{cgroup::Cgroup, large_blocks::return_large_blocks_at_once, meter::Usage};
 
 const MIB: u64 = 1 << 20;
-/// What a hold may retain in any case.
+/// What a frozen copy may retain even while memory is short.
 const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
-/// Idle caches are freed so many bytes before memory is short.
+/// The level is `Tight`, and idle caches are freed, this far below the `used` watermark.
 const TRIM_BYTES: u64 = 8 * MIB;
-/// For how long a client that waits may keep memory that is exhausted.
+/// The range of the random pause before each check of `exhaustion`.
 const PATIENCE_MS: Range<u64> = 50..250;
 /// For how long a [`promise`] holds.
 const PROMISE: Duration = Duration::from_secs(2);
@@ -53,11 +57,11 @@ pub const POLL: Duration = Duration::from_millis(2);
 pub struct Watermarks {
     /// The memory limit.
     pub limit: u64,
-    /// Memory is short above so much resident memory. The rest is for buffers, which fill while
-    /// writes wait.
+    /// Memory is short if the resident memory exceeds this. The rest of the limit is for buffers,
+    /// which fill while writes wait.
     pub resident: u64,
-    /// It is also short above so much [memory in use](Usage::used). Resident memory does not fall
-    /// when a snapshot frees single records, so this mark must usually come first.
+    /// Memory is also short if the [memory in use](Usage::used) exceeds this. Resident memory does
+    /// not fall when a snapshot frees single records, so this mark must usually come first.
     pub used: u64,
 }
 
@@ -72,7 +76,8 @@ impl Watermarks {
         usage.resident > self.resident || usage.used() > self.used
     }
 
-    /// Whether a request may allocate more. It may take half of what is left above the mark.
+    /// Whether a request may allocate `bytes`. Resident memory may rise halfway from its watermark
+    /// to the limit.
     fn has_room_for(&self, resident: u64, bytes: u64) -> bool {
         resident.saturating_add(bytes) <= self.resident.midpoint(self.limit)
     }
@@ -87,7 +92,8 @@ impl Watermarks {
             false if used + TRIM_BYTES > self.used => Level::Tight,
             false => Level::Ample,
         };
-        // Raft and snapshots keep as much below the marks as there is above them.
+        // Raft and snapshots need headroom below the watermarks, so clients cannot borrow it. It
+        // equals the distance between the `resident` watermark and the limit.
         let reserve = self.limit - self.resident;
         let free = self.used.saturating_sub(reserve).saturating_sub(resident);
         let excess = used.saturating_sub(self.used).max(resident.saturating_sub(self.resident));
@@ -98,16 +104,16 @@ impl Watermarks {
 /// How near the process is to its limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Far from it.
+    /// Far from the limit.
     #[default]
     Ample,
     /// Just below the watermark of the memory in use.
     Tight,
-    /// Above it.
+    /// Above the watermark of the memory in use.
     Short,
     /// Above the watermark of the resident memory.
     Exhausted,
-    /// More than halfway from there to the limit.
+    /// More than halfway from the watermark of the resident memory to the limit.
     Critical,
 }
 
@@ -119,8 +125,8 @@ pub struct Pressure {
     /// The bytes that all clients together may borrow: half of what is free. The other half lets
     /// the data grow while loans come back.
     pub lendable: u64,
-    /// The bytes of loans that may stay while memory is short. Without loans, their holders would
-    /// have that much of a buffer.
+    /// The bytes of loans that are not recalled while memory is short. Without loans, the clients
+    /// would have buffers of that size.
     pub tolerated: u64,
     /// The bytes above the watermarks.
     pub excess: u64,
@@ -129,10 +135,12 @@ pub struct Pressure {
 /// The holds of a process.
 #[derive(Debug, Default)]
 struct Holds {
-    /// The bytes that the state has released.
+    /// The bytes that the state has replaced or removed since the process started. A hold may
+    /// retain all that is released after it begins.
     released: AtomicU64,
-    /// By the number of each hold: at which count of released bytes it is in the way.
+    /// For each hold, by its number: the value of `released` at which its allowance is used up.
     all: Mutex<BTreeMap<u64, u64>>,
+    /// The number of the next hold.
     next: AtomicU64,
 }
 
@@ -141,19 +149,21 @@ impl Holds {
         self.all.lock()
     }
 
+    /// Registers a hold with an allowance of `allowed` bytes. Returns its number.
     fn begin(&self, allowed: u64) -> u64 {
         let number = self.next.fetch_add(1, Relaxed);
         self.all().insert(number, self.released.load(Relaxed) + allowed);
         number
     }
 
-    /// Whether one of some holds retains more than it may in any case.
+    /// Whether any hold whose number `which` selects has used up its allowance.
     fn retain_much(&self, which: impl Fn(u64) -> bool) -> bool {
         let released = self.released.load(Relaxed);
         self.all().iter().any(|(number, most)| which(*number) && released >= *most)
     }
 }
 
+/// The memory accounting of this process. It exists only if the process has a limit.
 #[derive(Debug)]
 struct Process {
     marks: Watermarks,
@@ -161,7 +171,7 @@ struct Process {
     holds: Holds,
     /// For how many microseconds writes have waited.
     waited_us: AtomicU64,
-    /// See [`promise`].
+    /// The bytes of the last [`promise`], and when it expires.
     promised: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -189,7 +199,7 @@ pub fn is_short() -> bool {
     would_be_short(0)
 }
 
-/// Whether it would be with so many more bytes.
+/// Whether the process would be above a watermark with `bytes` more.
 pub fn would_be_short(bytes: u64) -> bool {
     PROCESS.get().is_some_and(|Process { marks, meter, .. }| {
         // The first reading is cheap, and enough for a node that is not full.
@@ -203,6 +213,7 @@ pub fn would_be_short(bytes: u64) -> bool {
 /// The present pressure, if this process has a limit.
 pub fn pressure() -> Option<Pressure> {
     let Process { marks, meter, .. } = PROCESS.get()?;
+    // Far below the watermarks, skip the slower statistics of the allocator.
     let usage = match meter.resident() {
         resident if resident + TRIM_BYTES <= marks.used => Usage { resident, ..Usage::default() },
         _ => meter.usage(),
@@ -210,18 +221,19 @@ pub fn pressure() -> Option<Pressure> {
     Some(marks.pressure(usage))
 }
 
-/// Whether a request may allocate so many more bytes.
+/// Whether a request may allocate `bytes` more.
 pub fn has_room_for(bytes: u64) -> bool {
     PROCESS.get().is_none_or(|process| process.marks.has_room_for(process.meter.resident(), bytes))
 }
 
-/// The same for a long request or a large write, which must leave what is [promised](promise).
+/// Whether a long request or a large write may allocate `bytes` more. It must leave the
+/// [promised](promise) bytes free.
 pub fn has_unpromised_room_for(bytes: u64) -> bool {
     has_room_for(bytes.saturating_add(promised()))
 }
 
-/// Keeps so many bytes from requests, for a large write that this node will have to apply. It
-/// replaces an earlier promise, and ends by itself unless it is renewed.
+/// Reserves `bytes` for a large write that this node will have to apply. The promise replaces an
+/// earlier one, and expires unless it is renewed.
 pub fn promise(bytes: u64) {
     if let Some(process) = PROCESS.get() {
         *process.promised.lock() = Some((bytes, Instant::now() + PROMISE));
@@ -234,14 +246,14 @@ pub fn promised() -> u64 {
     promise.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes)
 }
 
-/// Notes that the state has replaced or removed so many bytes, which holds may retain.
+/// Counts bytes that the state has replaced or removed, and that holds may retain.
 pub fn note_released(bytes: u64) {
     if let Some(process) = PROCESS.get() {
         process.holds.released.fetch_add(bytes, Relaxed);
     }
 }
 
-/// Whether some work retains memory that it will free.
+/// Whether any hold has used up its allowance. Its work will free that memory.
 pub fn is_retained() -> bool {
     PROCESS.get().is_some_and(|process| process.holds.retain_much(|_| true))
 }
@@ -251,8 +263,8 @@ pub fn must_wait() -> bool {
     is_retained() && is_short()
 }
 
-/// Returns if the memory in use is above both watermarks, but not before a client could have made
-/// progress. Callers look at different times, so only as many give up their memory as necessary.
+/// Waits until the memory in use exceeds both watermarks. A random pause precedes each check, so
+/// that a client can make progress first, and so that callers give up their memory one by one.
 pub async fn exhaustion() {
     let Some(Process { marks, meter, .. }) = PROCESS.get() else { return pending().await };
     loop {
@@ -296,18 +308,19 @@ impl Drop for SocketCharge {
     }
 }
 
-/// Work that retains memory, and will free it without a write.
+/// Registers work that retains memory, and will free it without a write. Contains the hold's
+/// number, or `None` if the process has no limit.
 #[derive(Debug)]
 #[must_use]
 pub struct Hold(Option<u64>);
 
 impl Hold {
-    /// The work has a frozen copy of the state, which it has just taken.
+    /// For work that has just taken a frozen copy of the state.
     pub fn frozen() -> Self {
         Self(PROCESS.get().map(|process| process.holds.begin(LEAST_RETAINED_BYTES)))
     }
 
-    /// The work has something to free already.
+    /// For work that already has memory to free. This hold has no allowance.
     pub fn garbage() -> Self {
         Self(PROCESS.get().map(|process| process.holds.begin(0)))
     }
@@ -335,7 +348,8 @@ impl Drop for Hold {
     }
 }
 
-/// Whether a frozen copy that nobody waits for must go. It may retain so many bytes.
+/// Whether a frozen copy without a hold, such as a scan's idle view, must be dropped. `retained` is
+/// the most bytes that it may be retaining.
 pub fn must_drop(retained: u64) -> bool {
     retained > LEAST_RETAINED_BYTES && is_short()
 }

@@ -121,7 +121,8 @@ impl Threshold {
         }
     }
 
-    /// Each order of magnitude is equally likely.
+    /// The value for a seed. Seed 0 gives the least value. With any other seed, the value stays in
+    /// half of the cases, and else shrinks so that each order of magnitude is equally likely.
     fn shrunk(self, seed: u64) -> usize {
         let (random, span) = (mix(self.id ^ mix(seed)), self.value - self.least);
         match span.checked_ilog2().filter(|_| seed != 0) {

@@ -1,11 +1,16 @@
-//! The effect of each command on the state.
+//! The steps that every command takes in apply, and [`Change`], through which an operation writes
+//! to its keyspace. The effect of each operation is in `operations`.
+//!
+//! A command passes these checks in turn: the entry is not full (`meter`), the write is of the
+//! entry's term, this shard serves its keys, its session has no outcome for it yet, and the cluster
+//! is open. Then its operation runs.
 //!
 //! Every successful write takes a new revision, even if it writes the same value, and sets the
 //! key's version to it. All writes of a transaction share one revision, and so do all deletions of
-//! a [`DeleteSlice`](Operation::DeleteSlice). Rejected commands and deletions of missing keys
-//! change nothing and take no revision. A Touch that moves the deadline takes a revision but leaves
-//! the version alone. A version tracks only the value, so changing a TTL does not break
-//! compare-and-set.
+//! a [`DeleteSlice`](Operation::DeleteSlice). Rejected operations and deletions of missing keys
+//! take no revision, but a session stores their outcome too. A Touch that moves the deadline takes
+//! a revision but leaves the version alone. A version tracks only the value, so changing a TTL does
+//! not break compare-and-set.
 //!
 //! An expired key does not exist, even before it is removed. A write to it removes it first.
 //! [`super::eviction`] makes room for writes.
@@ -36,7 +41,7 @@ use crate::{
     time::UnixMillis,
 };
 
-/// What a command changes.
+/// What an operation gets to apply itself: the whole state, and the parameters of its command.
 pub(super) struct Context<'a> {
     pub(super) machine: &'a mut Machine,
     /// The id of the command's keyspace.
@@ -58,30 +63,37 @@ impl<'a> Context<'a> {
     }
 }
 
+/// Write access to one keyspace, and to the other parts of the state that a write updates. An
+/// optimistic transaction also builds one on its *copy*, the snapshot on which it runs before the
+/// log.
 pub(super) struct Change<'a> {
+    /// The id of the keyspace.
     pub(super) id: u32,
     pub(super) keyspace: &'a mut Keyspace,
     pub(super) revision: &'a mut u64,
     /// Decides which keys exist.
     pub(super) clock: UnixMillis,
-    /// The time from which new TTLs count. Only on a copy can it be later than `clock`.
+    /// The time from which new TTLs count. Only on an optimistic transaction's copy can it be later
+    /// than `clock`.
     pub(super) ttl_clock: UnixMillis,
     pub(super) hash: &'a mut EntryHash,
     pub(super) history: &'a mut History,
     pub(super) meter: &'a mut Meter,
+    /// The leases of locks and of fills (stampede protection).
     pub(super) claims: &'a mut Leases,
-    /// The most bytes of all claims.
+    /// The most bytes of all leases.
     pub(super) claims_limit: u64,
     /// Rules of a higher level do not apply yet, because nodes of older releases lack them.
     pub(super) feature_level: u32,
     pub(super) shared: Shared,
     pub(super) pass: Pass,
-    /// See [`Machine::plan_eviction`].
+    /// Set on a fork that only measures how much a write would evict: [`Machine::plan_eviction`].
     pub(super) is_trial: bool,
     /// The most bytes of values that a transaction may return.
     pub(super) answer_limit: usize,
 }
 
+/// Whether the writes through a `Change` share one revision, as those of a transaction do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shared {
     /// Each change takes its own revision.
@@ -98,14 +110,15 @@ pub(super) enum Shared {
 pub(super) enum Pass {
     /// The only run of any other write.
     Only,
-    /// On the copy.
+    /// The first run, on the transaction's copy.
     First,
-    /// In apply. Nobody needs the values that it returns.
+    /// The second run, in apply. Nobody needs the values that it returns.
     Second,
 }
 
 impl Change<'_> {
-    /// Returns the revision of the next change.
+    /// Returns the revision for a write. Raises the state's revision, unless a shared one is
+    /// already taken.
     pub(super) fn revise(&mut self) -> u64 {
         if self.shared != Shared::Taken {
             *self.revision += 1;
@@ -116,12 +129,12 @@ impl Change<'_> {
         *self.revision
     }
 
-    /// Whether an edit may give a hash elements, so that it has more than fits into one value.
+    /// Whether an edit may turn a hash into a tree, so that it can outgrow one packed value.
     pub(super) fn has_large_hashes(&self) -> bool {
         self.feature_level >= 2
     }
 
-    /// Keeps a change at the present revision for watches.
+    /// Adds a key's change at the present revision to the history, which watches read.
     pub(super) fn note(&mut self, cause: Cause, before: Option<Record>, after: Option<Record>) {
         let before = match self.keyspace.counts_packed() {
             true => before,
@@ -154,6 +167,7 @@ impl Machine {
             self.feature_level,
         );
         let command = self.assembled(command);
+        // A numbered write is valid only in its term: after that, its node may have sent it again.
         let may_apply = |number: WriteNumber| {
             self.last_applied.is_some_and(|at| at.term == number.term)
                 || planted::has(Bug::LateWrites)
@@ -161,7 +175,7 @@ impl Machine {
         if !command.number.is_none_or(may_apply) {
             return self.applied(Outcome::Rejected(Rejection::TooLate));
         }
-        // Before the session, which must not keep this refusal as the outcome.
+        // Check the placement before the session, which must not store this refusal as the outcome.
         if self.shards.is_some()
             && let Err(rejection) = self.check_applicable(command.keyspace, &command.operation)
         {
@@ -172,7 +186,8 @@ impl Machine {
                 self.execute(command.keyspace, command.operation, MAX_TXN_ANSWER_BYTES, hash);
             return self.applied(outcome);
         };
-        // The node sends it again to the keyspace that has adopted the database.
+        // A keyspace has adopted this numbered database, and the node sends the write there next.
+        // So the session must not store this refusal either.
         if self.is_replaced_database(command.keyspace) {
             return self.applied(Outcome::Rejected(Rejection::NoKeyspace));
         }
@@ -205,6 +220,7 @@ impl Machine {
         Applied { revision: self.revision, clock: self.clock, outcome }
     }
 
+    /// Runs a command's operation, once the cluster is open. The outcome may be a rejection.
     fn execute(
         &mut self,
         keyspace: u32,
@@ -221,7 +237,7 @@ impl Machine {
                     }
                     whole
                 }
-                // They have ended, so its node must try again.
+                // The staged operations have expired. A failed condition makes the node retry.
                 None => return Outcome::Txn { succeeded: false, results: Vec::new() },
             },
             other => other,
@@ -231,13 +247,15 @@ impl Machine {
         }
         let context = Context { machine: self, keyspace, answer_limit, hash };
         let outcome = operation.apply(context).unwrap_or_else(Outcome::Rejected);
+        // If `change` has entered the group of databases, leave it. That evicts down to its cap.
         if let Some(before) = self.databases.change.take() {
             self.leave_group(before, hash);
         }
         outcome
     }
 
-    /// The transaction with its staged operations.
+    /// Prepends the operations that earlier entries have staged for a large transaction. `None` if
+    /// they are gone.
     fn unstage(&mut self, txn: Txn) -> Option<Txn> {
         let staged = self.staged.take(txn.staged?)?;
         let staged = staged.iter().map(|one| codec::decode_txn_operation(one.clone()).ok());
@@ -245,6 +263,8 @@ impl Machine {
         Some(Txn { then, staged: None, ..txn })
     }
 
+    /// Begins a change of a keyspace. "default" and the numbered databases share one cap as a
+    /// [group](super::group). For these, this enters the group, and `execute` leaves it.
     pub(super) fn change<'a>(
         &'a mut self,
         id: u32,
@@ -257,7 +277,7 @@ impl Machine {
         self.change_as_it_is(id, answer_limit, hash)
     }
 
-    /// The same without regard to the keyspace's [group](super::group).
+    /// Begins a change of a keyspace, without entering its [group](super::group).
     pub(super) fn change_as_it_is<'a>(
         &'a mut self,
         id: u32,
@@ -268,6 +288,7 @@ impl Machine {
         let feature_level = self.feature_level;
         let keyspace = self.keyspaces.get_mut(&id).filter(|keyspace| keyspace.is_visible());
         let keyspace = keyspace.ok_or(Rejection::NoKeyspace)?;
+        // The state hash assumes "default" unless another keyspace is named.
         if id != 0 {
             hash.keyspace(id, b"");
         }

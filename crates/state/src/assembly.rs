@@ -4,6 +4,9 @@
 //! other commands go between them. The pieces change no key. The last command joins them, and the
 //! whole command then takes effect at once. A leader sends one such command at a time, so the first
 //! piece of another one replaces whatever is left.
+//!
+//! [`Machine::memory_beyond`] estimates the memory for applying commands that are too large for
+//! this node's own value limit.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,20 +18,23 @@ use super::{
 };
 use crate::time::UnixMillis;
 
-/// For so long the pieces wait for the next one, in milliseconds. This is replicated state.
+/// The collected pieces are dropped if no further piece comes for this long. The deadline is
+/// replicated state.
 const PATIENCE_MS: i64 = 30_000;
 
 /// The pieces so far. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone)]
 pub(super) struct Assembly {
+    /// Identifies the command. All its pieces carry this id.
     pub(super) id: u64,
+    /// When the pieces are dropped, unless another one arrives.
     pub(super) deadline: UnixMillis,
     pub(super) bytes: Arc<Vec<u8>>,
 }
 
 impl Assembly {
-    /// Adds a piece that begins at this byte, and keeps room for `expected` bytes in all. `None` if
-    /// the pieces before it are gone.
+    /// Appends a piece that begins at byte `at`, and reserves `expected` bytes for the whole
+    /// command. `None` if the earlier pieces are gone.
     pub(super) fn add(
         before: Option<Self>,
         id: u64,
@@ -59,7 +65,9 @@ impl AsRef<[u8]> for Assembly {
 }
 
 impl Machine {
-    /// The memory that these commands need if they were admitted under a higher limit than `own`.
+    /// The memory for applying the commands that were admitted under a higher value limit than
+    /// `own`, the limit that this node's memory allows. It covers commands in pieces, and edits
+    /// that rebuild a large string.
     pub fn memory_beyond(&self, own: ValueLimit, commands: &[Command]) -> u64 {
         // The history keeps one old value of each key that a command rebuilds.
         let (mut of_pieces, mut rebuilt) = (0, BTreeMap::new());
@@ -91,7 +99,7 @@ impl Machine {
         of_pieces + (rebuilt.values().sum::<usize>() as u64).min(self.value_limit.allowance())
     }
 
-    /// Whether the pieces are a command that writes no elements.
+    /// Whether the pieces form a command that only sets strings, changes TTLs and deletes keys.
     fn assembles_strings(&self) -> bool {
         let whole = self.assembly.clone().map(|all| decode_command(Bytes::from_owner(all)));
         let is_plain = |write: &&Operation| match write {
@@ -117,8 +125,9 @@ fn writes_of(operation: &Operation) -> Vec<&Operation> {
     }
 }
 
-/// The encoded commands that carry a command, given with its encoding, in pieces of this size. The
-/// outcome of the last one is that of the command. `memory` is its [`Cost`](super::Cost).
+/// Cuts `whole`, the encoding of `command`, into pieces of `piece_bytes`. Returns the encoded
+/// `Piece` commands, and the final `Assemble` command, whose outcome is that of `command`. `memory`
+/// is the memory in the command's [`Cost`](super::Cost).
 pub fn in_pieces(
     command: Command,
     whole: Bytes,
@@ -126,7 +135,7 @@ pub fn in_pieces(
     piece_bytes: usize,
     memory: u64,
 ) -> (impl Iterator<Item = Bytes>, Bytes) {
-    // Nodes find their own writes in the log by these.
+    // The last command carries the number and the replies, by which nodes find their own writes.
     let Command { keyspace, number, answers, .. } = command;
     let length = whole.len() as u64;
     let operation = Operation::Assemble { id, length };

@@ -1,8 +1,13 @@
-//! Answers the reads of watches from the history of changes.
+//! Answers the queries of watches, page by page, from the history of changes.
 //!
-//! The history stays behind when a keyspace moves, and a watch is always a moment late. So each
-//! node of the source keeps the last changes for a while, as a [`Departure`]. That is no replicated
-//! state: a node that restarts from a snapshot has none.
+//! A watch reads from a [`Position`]: a revision, and a number of changes within it. A *floor* is
+//! the position after which all changes are still kept; a watch below it gets `Compacted`. Of some
+//! older changes the node keeps *stubs*, which lack the values. A *place* is one partition of a
+//! spread keyspace, or (`None`) a whole keyspace.
+//!
+//! The history stays behind when a keyspace moves, and a watch always lags a little. So each node
+//! of the source shard keeps the last changes for a while, as a [`Departure`]. Departures are not
+//! replicated state: a node that restarts from a snapshot has none.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -33,7 +38,7 @@ const CHANGES_BYTES: usize = 64 * 1024;
 const DEPARTURE_MS: i64 = 30_000;
 /// The most changes of a departure. Clients wait while they are collected.
 const DEPARTURE_CHANGES: usize = 16 * 1024;
-/// A hash that counts more does not fit into one value, so no watch shows its fields.
+/// A hash with more counted bytes does not fit into one value, so no watch shows its fields.
 const SHOWN_HASH_BYTES: u64 = 4 * MAX_VALUE_BYTES as u64;
 
 /// The last changes of a keyspace that has moved to another shard.
@@ -41,13 +46,15 @@ const SHOWN_HASH_BYTES: u64 = 4 * MAX_VALUE_BYTES as u64;
 pub(super) struct Departure {
     keyspace: u32,
     place: TreeGroup,
-    /// It has all changes after this position, up to the freeze at `end`.
+    /// The departure has all changes after this position, up to the freeze at `end`.
     floor: Position,
     end: Position,
     changes: Vec<KeyChange>,
     /// The fields of large hashes, by the positions of their last changes.
     hashes: BTreeMap<Position, Elements>,
+    /// The size that counts against the limit for all departures.
     bytes: u64,
+    /// When the node forgets the departure, on the replicated clock.
     until: UnixMillis,
 }
 
@@ -60,8 +67,8 @@ impl Dismantle for Arc<Departure> {
     }
 }
 
-/// How many changes a query passes over. Fewer for the node's own watch of all databases, because
-/// each change is compared with every range.
+/// The most changes that a query examines. Each change is compared with every range, so the limit
+/// is lower for the node's own watch of all databases, which has more ranges than a client may.
 fn most_looked(ranges: &[WatchedRange]) -> usize {
     (MAX_LOOKED.get() * MAX_WATCHED_RANGES).div_ceil(ranges.len().max(MAX_WATCHED_RANGES))
 }
@@ -71,8 +78,10 @@ fn select(change: &KeyChange, ranges: &[WatchedRange]) -> (Position, Option<KeyC
     (change.at, ranges.iter().any(|range| change.is_in(range)).then(|| change.clone()))
 }
 
-/// The first of these [selected](select) changes. They follow `position`, and none after `end`
-/// counts. `None` if the watch needs values that are gone.
+/// Builds one answer from the changes in `all`, which follow `position` and come from [`select`].
+/// Stops at `end`, or when the answer is full. `fields_of` returns the fields of a large hash.
+///
+/// Returns `None` if the watch needs values and only a stub is left.
 fn page(
     all: impl Iterator<Item = (Position, Option<KeyChange>)>,
     mut position: Position,
@@ -94,6 +103,7 @@ fn page(
         if change.is_stub && needs_values {
             return None;
         }
+        // The fixed charge for each change enforces `MAX_CHANGES`.
         bytes += change.payload() + CHANGES_BYTES / MAX_CHANGES.get();
         if let Some(fields) = fields_of(&change) {
             bytes += fields.summary().counted as usize;
@@ -105,7 +115,8 @@ fn page(
 }
 
 impl Machine {
-    /// Some of the changes in these ranges after a position, in order.
+    /// The next page of changes in these ranges after a position. Without `after`, returns only the
+    /// current position.
     pub(super) fn changes(&self, ranges: &[WatchedRange], after: Option<Position>) -> Found {
         if ranges.iter().any(|range| self.visible(range.keyspace).is_none()) {
             return Found::NoKeyspace;
@@ -118,6 +129,9 @@ impl Machine {
             self.freeze_of(id, place)
         };
         let now = Position::after(ranges.iter().filter_map(freeze).min().unwrap_or(self.revision));
+        // The changes from before a move are on the source shard, so a watch that still needs them
+        // is compacted. `first` is the earliest revision at which a place arrived here, or 0 if one
+        // did not arrive by a move.
         let (position, mut first) = (after.unwrap_or(now), None::<u64>);
         for range in ranges {
             let Some(keyspace) = self.visible(range.keyspace) else { continue };
@@ -128,9 +142,10 @@ impl Machine {
                 first = Some(first.map_or(arrival.at, |first| first.min(arrival.at)));
             }
         }
-        // If all have come from other shards, none has an earlier change here.
+        // If all places came from other shards, none has a change here before `first`.
         let first = first.filter(|first| *first > 0);
         let position = first.map_or(position, |first| position.max(Position::after(first)));
+        // Below the floor of the history, the watch continues with stubs of the trimmed changes.
         let (floor, trimmed) = (self.history.floor(), self.history.trimmed());
         let (is_behind, compacted) =
             (position < floor, Found::Compacted { oldest: floor.revision });
@@ -146,7 +161,7 @@ impl Machine {
         page(since, position, now, ranges, |one| self.present_fields(one)).unwrap_or(compacted)
     }
 
-    /// The keyspace of a range, or the partitions that it needs of a spread one.
+    /// The places that a range covers, each with the keyspace's id.
     fn places_of(&self, range: &WatchedRange) -> impl Iterator<Item = (u32, TreeGroup)> + use<> {
         let (id, is_spread) = (range.keyspace, self.partition_map(range.keyspace).is_some());
         let needed = if is_spread { range.needed_partitions() } else { PartitionSet::EMPTY };
@@ -154,8 +169,9 @@ impl Machine {
         places.map(move |place| (id, place))
     }
 
-    /// The same for a keyspace or a partition that has left this shard, or is frozen here. `None`
-    /// if this node has nothing that follows the position.
+    /// Like `changes`, for a keyspace or a partition that has left this shard, or is frozen here.
+    /// Returns `None` if this node has no changes after the position, or the ranges cover several
+    /// places.
     pub fn last_changes(&self, ranges: &[WatchedRange], after: Position) -> Option<Answer> {
         let mut places = ranges.iter().flat_map(|range| self.places_of(range));
         let (id, place) = places.next()?;
@@ -205,6 +221,8 @@ impl Machine {
             return;
         };
         let (arrival, floor) = (keyspace.arrival_at(place), self.history.trimmed().floor_of(id));
+        // If no change since the arrival is lost, the departure also serves a watch that has seen
+        // only the last change on the previous shard.
         let has_all = arrival.at > 0 && floor <= Position::after(arrival.at);
         let mut departure = Departure {
             keyspace: id,
@@ -226,6 +244,7 @@ impl Machine {
         let dropped = dropped.filter(|event| range.has_event(event)).map(KeyEvent::to_stub);
         let kept = self.history.iter().filter(|change| change.concerns(id, partitions));
         let size = |change: &KeyChange| change.counted() + change.payload() as u64;
+        // Collect from the newest change back: with values while they fit, then as stubs.
         let mut keeps_values = true;
         for mut change in dropped.chain(kept.cloned()).rev() {
             let mut fields = self.present_fields(&change);

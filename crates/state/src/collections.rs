@@ -1,4 +1,7 @@
 //! The elements of all collections of a keyspace that are too large for their records.
+//!
+//! They are indexed by the *order* of their key: its number in the eviction queue, which does not
+//! change while the key exists.
 
 use super::{
     elements::Elements,
@@ -6,8 +9,7 @@ use super::{
     map::{Item, Sequence, Sum},
 };
 
-/// Elements by the order of their key, which stays while the key lives. A clone is a cheap, frozen
-/// copy.
+/// Collections, sorted by the order of their keys. A clone is a cheap, frozen copy.
 #[derive(Clone, Default)]
 pub(super) struct Collections(Sequence<Collection>);
 
@@ -42,6 +44,7 @@ impl std::fmt::Debug for Collections {
 }
 
 impl Collections {
+    /// The index of the collection with this order, or where it belongs.
     fn place(&self, order: u64) -> Result<usize, usize> {
         self.0.search(|one| one.order.cmp(&order))
     }
@@ -59,7 +62,7 @@ impl Collections {
         self.0.get_mut(place).map(|one| &mut one.elements)
     }
 
-    /// Gives a key elements, and returns those that it had.
+    /// Stores the elements of a key, and returns its previous elements.
     pub(super) fn put(&mut self, order: u64, elements: Elements) -> Option<Elements> {
         match self.place(order) {
             Ok(at) => self.0.get_mut(at).map(|one| std::mem::replace(&mut one.elements, elements)),

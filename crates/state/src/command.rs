@@ -2,6 +2,10 @@
 //!
 //! A [`Command`] changes the state and goes through the log. A [`Query`] only reads. `limits`
 //! checks sizes before a command is proposed, and [`super::codec`] encodes them.
+//!
+//! Terms: a *cap* is a max memory, and the *budget* is a member's usable memory. *Counted bytes*
+//! are sizes by a formula that is the same on every node. A *deadline* is an expiry time on the
+//! replicated clock. A *claim* is a lease: on a lock, or on the right to fill a missing key.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,13 +26,14 @@ pub const MAX_VALUE_BYTES: usize = 1024 * 1024;
 pub const ONE_ELEMENT_BYTES: usize = MAX_VALUE_BYTES + 64;
 /// The most fields of a hash. This bounds the time of an edit, which visits all of them.
 pub const MAX_HASH_FIELDS: usize = 10_000;
-/// An edit that leaves a larger hash gives it elements, at feature level 2.
+/// From feature level 2 on, an edit that leaves a larger hash converts it from one packed value
+/// into a tree of elements.
 pub const MAX_PACKED_HASH_BYTES: usize = 8 * 1024;
 /// The most elements that one operation names.
 pub const MAX_EDIT_ELEMENTS: usize = 100_000;
-/// The most operations of a staged transaction.
+/// The most operations of a staged transaction, which arrives in several log entries.
 pub const MAX_STAGED_OPERATIONS: usize = 100_000;
-/// The most bytes of their keys and values. Small members stage less.
+/// The most bytes of keys and values in a staged transaction. Small members stage less.
 pub const MAX_STAGED_BYTES: usize = 32 * 1024 * 1024;
 /// The most operations in a batch.
 pub const MAX_BATCH_OPERATIONS: usize = 1024;
@@ -53,16 +58,15 @@ pub const MAX_SESSIONS: usize = 10_000;
 /// The most bytes of all sessions with their outcomes. Small members get less: see
 /// [`LimitsInfo::session_bytes_limit`].
 pub const MAX_SESSIONS_BYTES: u64 = 64 * 1024 * 1024;
-/// Sessions may take one part in this many of the members' memory budget. They do not count towards
-/// the cap.
+/// Sessions may take the members' memory budget divided by this. They do not count towards the cap.
 pub const SESSIONS_PART: u64 = 8;
 /// The most bytes of the history of changes, for watches. Small members get less.
 pub const MAX_HISTORY_BYTES: u64 = 64 * 1024 * 1024;
-/// The history may take one part in this many of the members' memory budget.
+/// The history may take the members' memory budget divided by this.
 pub const HISTORY_PART: u64 = 16;
 /// The most bytes of all locks and rights to fill a key. Small members get less.
 pub const MAX_CLAIMS_BYTES: u64 = 64 * 1024 * 1024;
-/// These claims may take one part in this many of the members' memory budget.
+/// Claims may take the members' memory budget divided by this.
 pub const CLAIMS_PART: u64 = 64;
 /// The longest time for which a lock or the right to fill a key is given, in milliseconds.
 pub const MAX_CLAIM_MS: u64 = 60 * 60 * 1000;
@@ -74,10 +78,10 @@ pub const MAX_WATCHED_RANGES: usize = 64;
 /// Shortest, default and longest idle time of a session, in milliseconds.
 pub const SESSION_IDLE_MS: (u64, u64, u64) = (1_000, 10 * 60 * 1000, 24 * 60 * 60 * 1000);
 
-/// Clients may remember so many revisions that a new cluster does not know, because a majority or
-/// the time after a backup was lost. The cluster skips them, so that they never name other values.
+/// How many revisions a cluster skips after a recovery or a restore. Clients may remember revisions
+/// of lost writes, and these must never name other values.
 pub const LOST_REVISIONS: u64 = 1 << 32;
-/// The highest revision that [`Operation::RaiseRevision`] sets. So many writes never happen.
+/// The highest revision that [`Operation::RaiseRevision`] sets. Writes alone never reach it.
 pub const MAX_RAISED_REVISION: u64 = 1 << 62;
 
 /// A position in the Raft log.
@@ -127,12 +131,12 @@ pub struct WriteNumber {
 }
 
 impl WriteNumber {
-    /// The feature level that has them.
+    /// The feature level from which writes may have numbers.
     pub const LEVEL: u32 = 2;
 }
 
-/// What a client gets for its part of a transaction. The state ignores it. The client's node finds
-/// it in the log if the leader's answer is lost.
+/// The reply to one client whose transaction is part of a command. Apply ignores it. The client's
+/// node finds it in the log if the leader's response is lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedAnswer {
     /// The random number of the client's node, as in [`WriteNumber`].
@@ -144,7 +148,7 @@ pub struct LoggedAnswer {
 }
 
 impl LoggedAnswer {
-    /// The feature level that has them.
+    /// The feature level from which commands may carry answers.
     pub const LEVEL: u32 = 3;
 }
 
@@ -174,20 +178,20 @@ impl Command {
 /// What the bytes of a value mean.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ValueType {
-    /// Only what the client makes of them.
+    /// Opaque bytes.
     #[default]
     String = 0,
     /// The [`Fields`](super::Fields) of a hash.
     Hash = 1,
     /// A [`Summary`](super::Summary) of the members of a set.
     Set = 2,
-    /// The same of a sorted set.
+    /// The summary of a sorted set.
     SortedSet = 3,
-    /// The same of the elements of a list.
+    /// The summary of a list.
     List = 4,
-    /// The same of the fields of a hash that is too large for one value.
+    /// The summary of a hash that is too large for one value.
     LargeHash = 5,
-    /// The same of the entries of a stream. To the state, they are the elements of a list.
+    /// The summary of a stream. The state stores its entries as the elements of a list.
     Stream = 6,
 }
 
@@ -210,7 +214,7 @@ impl ValueType {
         all.into_iter().find(|one| *one as u8 == number)
     }
 
-    /// The number of a type that reads of elements can name.
+    /// The type with this number, if a query of elements can name it. That includes packed hashes.
     pub(super) fn of_look(number: u8) -> Option<Self> {
         if number == Self::Hash as u8 { Some(Self::Hash) } else { Self::of_elements(number) }
     }
@@ -388,7 +392,8 @@ pub enum Query {
         /// The keyspace's id.
         keyspace: u32,
     },
-    /// The same of some partitions, if the keyspace is spread and has the slot rule.
+    /// A frozen view of some partitions. Unless the keyspace is spread and has the slot rule
+    /// (atomic commands need keys of one slot), this is the same as `Scan`.
     Partitions {
         /// The keyspace's id.
         keyspace: u32,
@@ -399,7 +404,7 @@ pub enum Query {
     Changes {
         /// The ranges.
         ranges: Arc<[WatchedRange]>,
-        /// Only those after this position; `None` for no changes, but the present position.
+        /// Only changes after this position; `None` returns just the current position.
         after: Option<Position>,
     },
     /// A list of all keyspaces.
@@ -432,7 +437,7 @@ pub enum Found {
     Values {
         /// In the order of the keys; `None` for a missing key.
         values: Vec<Option<Versioned>>,
-        /// Frozen copies of the elements of those keys that have some, by the places of the keys.
+        /// Frozen copies of the elements of those keys that have some, by the key's index.
         elements: BTreeMap<usize, Elements>,
         /// Hints for the eviction order, one per key found. Empty while the keyspace is less than
         /// half full.
@@ -451,7 +456,7 @@ pub enum Found {
     Changes {
         /// The changes.
         changes: Vec<KeyChange>,
-        /// Frozen copies of the fields of large hashes, by the places of their changes. Only the
+        /// Frozen copies of the fields of large hashes, by the index of their change. Only the
         /// latest change of a key has them.
         hashes: BTreeMap<usize, Elements>,
         /// Ask for the next ones from here.

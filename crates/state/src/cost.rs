@@ -1,7 +1,8 @@
-//! What a command costs, before it runs.
+//! Estimates what a command costs, before it runs.
 //!
-//! Nodes use this to size entries and messages, and to wait for memory. The state may change before
-//! the command is applied, so no result depends on it: apply has its own meter.
+//! Nodes use the estimate to size entries and messages, and to wait for memory. The state may
+//! change before the command is applied, so no result depends on the estimate: apply measures the
+//! real cost with its own *meter*.
 
 use std::{cell::LazyCell, ops::Deref};
 
@@ -22,9 +23,10 @@ const OPERATION_WORK: usize = 256;
 const READ_WORK: usize = 16 * 1024;
 /// Checking this many keys of a hashed read set takes one step.
 const READS_IN_STEP: usize = 32;
-/// Copying or returning this many bytes is one step. So apply seldom postpones a command.
+/// Copying or returning this many bytes counts as one step. That limits such bytes in an entry, so
+/// the meter seldom has to postpone a command.
 const STEP_BYTES: usize = 4 * 1024;
-/// About the bytes of a packed element.
+/// The assumed size of a packed element, to estimate how many elements a value has.
 const PACKED_BYTES: usize = 16;
 
 /// The cost of a command.
@@ -70,11 +72,12 @@ impl Cost {
     }
 }
 
-/// The size of what a key has.
+/// The current size of a stored key; all 0 if the key is missing.
 #[derive(Default)]
 struct StoredSize {
     /// The bytes of its value, as a Get returns it.
     value: usize,
+    /// The bytes that the key counts towards max memory.
     counted: usize,
     elements: usize,
 }
@@ -85,7 +88,7 @@ impl Machine {
         let Some((keyspace, record)) = found else { return StoredSize::default() };
         let counted = keyspace.bytes_of(record) as usize;
         let value = match record.value_type() {
-            // It is packed again.
+            // A Get packs the fields into one value.
             ValueType::LargeHash => counted.min(MAX_VALUE_BYTES),
             _ => record.value().len(),
         };
@@ -97,16 +100,19 @@ impl Machine {
     }
 }
 
+/// Adds up the cost of the operations of one command.
 #[derive(Clone, Copy)]
 struct Estimate<'a> {
     cost: Cost,
     /// The longest value that the command has written so far. Any key may have it by now.
     longest: usize,
+    /// Looks up a key in the current state.
     stored: &'a dyn Fn(&[u8]) -> StoredSize,
 }
 
 impl Estimate<'_> {
-    /// The match is exhaustive, so that a new operation needs a cost.
+    /// Adds the cost of an operation. The match is exhaustive, so that a new operation needs a
+    /// cost.
     fn add(&mut self, operation: &Operation) {
         match operation {
             Operation::Set { key, value, value_type, return_previous, .. } => {
@@ -128,6 +134,7 @@ impl Estimate<'_> {
             Operation::EditHash { key, edit } => {
                 self.on_keys(operation, edit.fields());
                 self.cost.steps += COPY_COST - 1 + edit.fields().saturating_sub(MAX_HASH_FIELDS);
+                // A new TTL may copy the field. Assume fields of the average size.
                 if let retimed @ 1.. = edit.retimed().count() {
                     let hash = (self.stored)(key);
                     self.metered(retimed * (hash.counted / hash.elements.max(1)));
@@ -172,7 +179,7 @@ impl Estimate<'_> {
             | Operation::SetBudget(_)
             | Operation::SetSurcharge { .. } => self.beyond_keys(operation, MAX_KEYSPACES),
             Operation::Step(_) => self.beyond_keys(operation, 64),
-            // The writes of clients fit into the same entry.
+            // Few enough steps that the writes of clients fit into the same entry.
             Operation::Copy(_) => self.beyond_keys(operation, 256),
             // Each fills an entry.
             Operation::Assemble { .. } | Operation::Evict { .. } => {
@@ -192,9 +199,11 @@ impl Estimate<'_> {
         }
     }
 
+    /// Adds the conditions of a transaction, and the higher cost of its two branches.
     fn add_txn(&mut self, txn: &Txn) {
         let reads = txn.hashed_reads.as_ref().map_or(0, |reads| reads.keys.len());
         self.cost.steps += TXN_COST * txn.compares.len() + reads / READS_IN_STEP;
+        // Earlier entries have the operations of a staged transaction, so its keys are unknown.
         self.work(if txn.staged.is_some() { usize::MAX } else { 0 });
         self.cost.memory += 2 * txn.condition_bytes() + OPERATION_MEMORY * txn.compares.len();
         let mut otherwise = *self;
@@ -218,7 +227,7 @@ impl Estimate<'_> {
         self.request(part.payload_bytes(), 1);
     }
 
-    /// An operation that changes only the keys that it names, and brings so many elements.
+    /// Adds an operation that changes only the keys that it names, and carries `elements` elements.
     fn on_keys(&mut self, operation: &Operation, elements: usize) {
         let (payload, overhead) = (operation.payload_bytes(), elements * ELEMENT_BYTES);
         self.request(payload, 1 + operation.elements_cost());
@@ -227,17 +236,20 @@ impl Estimate<'_> {
         self.cost.growth += Keyspace::counted(payload + overhead) as usize;
     }
 
+    /// Adds an operation that may change more than the keys that it names.
     fn beyond_keys(&mut self, operation: &Operation, steps: usize) {
         self.request(operation.payload_bytes(), steps);
         self.work(usize::MAX);
     }
 
+    /// Adds the base cost of any operation with `payload` bytes.
     fn request(&mut self, payload: usize, steps: usize) {
         self.cost.steps += steps;
         self.cost.memory += 2 * payload + OPERATION_MEMORY;
         self.work(payload + OPERATION_WORK);
     }
 
+    /// Adds the cost of returning the key's value, if the operation asks for it.
     fn returns(&mut self, key: &[u8], is_wanted: bool) {
         if is_wanted {
             let bytes = (self.stored)(key).value.max(self.longest);
@@ -246,6 +258,7 @@ impl Estimate<'_> {
         }
     }
 
+    /// Adds the cost of comparing all elements of the key, if the operation is a search.
     fn searches(&mut self, key: &[u8], is_search: bool) {
         if is_search {
             let elements = (self.stored)(key).elements;
@@ -254,7 +267,7 @@ impl Estimate<'_> {
         }
     }
 
-    /// Bytes of stored values, which fill an entry.
+    /// Adds stored bytes that apply copies or returns, and that the meter therefore counts.
     fn metered(&mut self, bytes: usize) {
         self.cost.steps += bytes / STEP_BYTES;
         self.work(bytes);

@@ -30,7 +30,7 @@ pub const DATABASES_LEVEL: u32 = 5;
 pub const DATABASES: u32 = 16;
 /// The id of a database is this plus its number. No keyspace has the id `u32::MAX`.
 pub(super) const BASE_ID: u32 = u32::MAX - DATABASES;
-/// The same in an access hint, which has 16 bits for the id.
+/// The id of a database in an access hint is this plus its number. A hint has 16 bits for the id.
 const BASE_HINT: u32 = (1 << 16) - DATABASES;
 
 /// What reads find in an unused database.
@@ -73,12 +73,12 @@ pub(super) fn from_hint_id(id: u32, feature_level: u32) -> u32 {
     }
 }
 
-/// What the state derives about databases.
+/// The machine's bookkeeping for databases. It is derived, so snapshots do not contain it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Databases {
     /// One bit for each number that is the name of a created keyspace.
     taken: u16,
-    /// Set only while a command changes a member of the group.
+    /// Set only while a command changes "default" or a database, which share one cap.
     pub(super) change: Option<GroupChange>,
 }
 
@@ -117,7 +117,7 @@ impl Machine {
         self.keyspaces.last_key_value().is_some_and(|(id, _)| *id > BASE_ID)
     }
 
-    /// The empty keyspace that stands for an unused database of this shard.
+    /// The empty keyspace that stands for a database without writes. `None` except on shard 0.
     pub(super) fn unused_database(&self, id: u32) -> Option<&Keyspace> {
         let is_unused = self.offers_database(id) && !self.keyspaces.contains_key(&id);
         (is_unused && self.check_first().is_ok()).then(|| &*EMPTY)
@@ -132,7 +132,8 @@ impl Machine {
         Some(new)
     }
 
-    /// Inserts the keyspace `id` with all that a used database has. Returns its cap.
+    /// Turns a used database into the created keyspace `id`, which takes over its keys, leases and
+    /// history. Returns the keyspace's cap.
     pub(super) fn adopt_database(
         &mut self,
         database: u32,
@@ -140,7 +141,8 @@ impl Machine {
         cap: u64,
         policy: Policy,
     ) -> Result<u64, Rejection> {
-        // A placeholder gets the memory that it has, so that it evicts none of its keys.
+        // `PLACEHOLDER_CAP` lets a client create a keyspace in a full cache. Raise it to the
+        // database's size, so that no adopted key is evicted.
         let is_placeholder = cap == PLACEHOLDER_CAP;
         let bytes = self.keyspaces.get(&database).map_or(0, Keyspace::bytes);
         let cap = if is_placeholder { cap.max(bytes) } else { cap };
@@ -161,13 +163,14 @@ impl Machine {
         Ok(cap)
     }
 
-    /// Gives the claims and the changes of a database to the keyspace that has its keys now.
+    /// Gives the leases and the history of a database to the keyspace that has its keys now.
     fn hand_over(&mut self, database: u32, id: u32) {
         self.claims.rename_keyspace(database, id);
         self.history.rename_keyspace(database, id);
     }
 
-    /// Checks that a keyspace with this name may begin on another shard, which cannot adopt.
+    /// Refuses the name of a database that has keys or leases. This guards the creation of a
+    /// keyspace on another shard, which cannot adopt them.
     pub(super) fn check_nothing_to_adopt(&self, name: &str) -> Result<(), Rejection> {
         let has_data = |id: u32| {
             self.keyspaces.get(&id).is_some_and(|one| one.keys() > 0 || self.claims.has_any(id))
@@ -210,7 +213,8 @@ impl Machine {
         self.databases.taken = taken;
     }
 
-    /// Ends or begins the databases whose names a created keyspace has taken or left.
+    /// Updates `taken`. Removes each database whose name a created keyspace has just taken, and
+    /// restarts as empty each database whose name has become free.
     pub(super) fn follow_names(&mut self, hash: &mut EntryHash) {
         let before = self.databases.taken;
         self.find_taken_names();

@@ -14,7 +14,8 @@ pub enum DiskUse {
     BulkRemoval,
     /// The operation removes data now or later, or a removal may depend on it.
     Removal,
-    /// `claims_bytes` bounds all locks, and a holder that cannot renew its lock loses it.
+    /// The operation takes or renews a lock. It is accepted, because all locks together have a size
+    /// limit, and a holder that cannot renew its lock loses it.
     Lock,
     /// The operation may add data, or can wait.
     Growth,

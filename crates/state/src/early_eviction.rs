@@ -13,7 +13,7 @@ use super::{
     hash_of_key,
 };
 
-/// A slice frees at least so many counted bytes.
+/// The least counted bytes that a full slice of `EVICTION_SLICE` keys frees.
 pub(super) const SLICE_BYTES: u64 = EVICTION_SLICE as u64 * ENTRY_OVERHEAD_BYTES;
 
 /// The evictions before a write.
@@ -21,7 +21,8 @@ pub(super) const SLICE_BYTES: u64 = EVICTION_SLICE as u64 * ENTRY_OVERHEAD_BYTES
 pub struct EvictionPlan {
     /// Evicts one slice.
     pub slice: Operation,
-    /// The most slices. Other clients may use the free memory meanwhile.
+    /// The most slices to propose. It is twice the estimate, because other clients may use the
+    /// freed memory meanwhile.
     pub slices: u64,
 }
 
@@ -41,8 +42,8 @@ fn target_of(command: &Command) -> u32 {
 }
 
 impl Machine {
-    /// Whether a command with this growth may evict more than a slice of keys. Up to the size of an
-    /// ordinary entry, the average key decides.
+    /// Whether a command that adds `growth` bytes may evict more than a slice of keys. The size of
+    /// a slice is estimated from the average key, but is at most `MAX_BATCH_BYTES`.
     pub fn may_evict_many(&self, command: &Command, growth: u64) -> bool {
         let fill = self.fill(target_of(command)).filter(|_| self.feature_level >= METERED_LEVEL);
         // Above a lowered cap, a write evicts its own size in any case.
@@ -54,8 +55,10 @@ impl Machine {
         })
     }
 
-    /// Runs a command on a fork. `None` if it fails now, or evicts few keys.
+    /// Runs a command on a fork, and plans the evictions for its growth. Returns `None` if the
+    /// command fails now, or would evict few keys.
     pub fn plan_eviction(&self, command: Command) -> Option<EvictionPlan> {
+        // Eviction must spare the keys that the command uses. Collect their 32-bit hashes.
         let (keyspace, mut spared) = (target_of(&command), Vec::new());
         let mut spare = |id, key: &[u8]| {
             let found = self.visible(id).and_then(|all| all.get(key));

@@ -1,12 +1,14 @@
-//! The elements of a set, a sorted set, a list or a large hash.
+//! The elements of a collection: a set, a sorted set, a list, a stream or a large hash.
 //!
-//! They are [`Sequence`]s of shared elements, or a [`List`]. The members of sets are
-//! sorted by the hash of their name, so a scan goes on at any node from a hash. Those of a sorted
-//! set have a second sequence, by score and name. A copy of all elements is cheap and frozen.
+//! A list or a stream is a [`List`]. The other types use [`Sequence`]s, copy-on-write trees of
+//! shared elements, so a copy is cheap and frozen. Their members are sorted by the hash of their
+//! name, so any node can continue a scan from a hash. Sorted sets and hashes have a second
+//! sequence, by score; the score of a field keeps the order of insertion. A *place* is an index
+//! from 0.
 //!
-//! The value of the key is their [`Summary`]. If they are [small](Summary::is_small), the record
-//! also has the elements: a list as one run, and members as [`Packed`]. Only the primitives here
-//! and at the end of `edit` know both forms. Edits and reads use these.
+//! The value of the key is the [`Summary`] of its elements. If they are [small](Summary::is_small),
+//! the key's record also holds the elements: a list as one run, and members as [`Packed`]. Only the
+//! primitives here and at the end of `edit` know both forms. Edits and reads use these primitives.
 //!
 //! Not here: the edits (`edit`, `hash`), the reads (`query`), and the keys (`keyspace`).
 
@@ -61,19 +63,21 @@ const SHARED_BYTES: usize = 1000;
 /// An element. It is immutable and shared: a clone only counts a reference.
 #[derive(Clone)]
 pub(super) struct Element {
-    /// Its place in a sorted sequence: the hash, or the score. Only elements with the same one are
-    /// compared by their bytes. A search of a million elements would otherwise wait for memory
-    /// twenty times.
+    /// The sort key in its sequence: the hash, the score or the deadline. Only elements with equal
+    /// sort keys are compared by their bytes. A search of a million elements would otherwise have
+    /// twenty cache misses.
     order: u64,
     shared: ThinArc<Head, u8>,
 }
 
+/// The header of an element's allocation.
 enum Head {
     /// The bytes follow.
     Inline {
         hash: u64,
         score: StoredScore,
     },
+    /// A large field of a hash, whose bytes have an allocation of their own.
     Large(Box<LargeField>),
 }
 
@@ -100,8 +104,8 @@ impl Element {
         self.order.cmp(&other.order).then_with(|| self.compare_bytes(other.bytes()))
     }
 
-    /// The same for an element with this order and these bytes. A comparison of two pairs would
-    /// always read the length of the bytes, which is stored with them.
+    /// Like `compare`, for a sort key and bytes. Comparing two tuples instead would always load the
+    /// length of the bytes from the allocation.
     fn compare_to(&self, order: u64, bytes: &[u8]) -> Ordering {
         self.order.cmp(&order).then_with(|| self.compare_bytes(bytes))
     }
@@ -111,7 +115,7 @@ impl Element {
         if std::ptr::eq(self.bytes(), bytes) { Ordering::Equal } else { self.bytes().cmp(bytes) }
     }
 
-    /// Those of a [`LargeField`] lack its deadline.
+    /// The element's bytes. For a [`LargeField`], they exclude the deadline.
     fn bytes(&self) -> &[u8] {
         self.large().map_or(&self.shared.slice, LargeField::packed)
     }
@@ -157,7 +161,7 @@ fn digest_of(hash: u64, score: i64) -> u64 {
     mix(hash ^ mix(score as u64))
 }
 
-/// Tells some neighbouring elements from others.
+/// Identifies the content of a range of elements by its count, size and digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint {
     count: usize,
@@ -179,7 +183,7 @@ pub struct Elements {
     list: List,
     /// The fields of a hash that have a time to live.
     expiring: Expiring,
-    /// What an edit has cut off, if freeing it takes long.
+    /// Large ranges that edits have removed, kept to be freed outside the state's lock.
     cut: Vec<Self>,
 }
 
@@ -214,7 +218,7 @@ impl Elements {
         Self { packed: Packed::new(value_type, b"", Sum::default()), ..Self::tree(value_type) }
     }
 
-    /// The elements that a record has packed.
+    /// Builds the elements from their packed form in a record.
     pub(super) fn of_packed(summary: &Summary, packed: &[u8]) -> Self {
         let empty = Self::tree(summary.value_type);
         match Packed::new(summary.value_type, packed, summary.sum()) {
@@ -240,13 +244,14 @@ impl Elements {
         Cow::Owned(tree)
     }
 
+    /// An empty collection that is not packed.
     fn tree(value_type: ValueType) -> Self {
         let (items, by_score) = (Sequence::default(), Sequence::default());
         let (packed, list, expiring, cut) = Default::default();
         Self { value_type, packed, items, by_score, list, expiring, cut }
     }
 
-    /// What edits have cut off since the last call. Freeing it takes a while.
+    /// Takes the large ranges that edits have removed since the last call. Freeing them is slow.
     pub(super) fn take_cut(&mut self) -> impl Iterator<Item = Self> + use<> {
         std::mem::take(&mut self.cut).into_iter()
     }
@@ -267,22 +272,22 @@ impl Elements {
     }
 
     /// The elements with their scores: a list in its order, a sorted set by score, a set in the
-    /// order of its scans. Those of a hash are packed [`Fields`](super::Fields), in its order.
-    /// [`Self::field_deadline`] has their deadlines.
+    /// order of its scans. A hash yields packed [`Fields`](super::Fields) in the order of
+    /// insertion. [`Self::field_deadline`] has their deadlines.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], Score)> {
         self.scored(0..self.len())
     }
 
-    /// The same for some places.
+    /// Like `iter`, for a range of places.
     fn scored(&self, places: Range<usize>) -> impl Iterator<Item = (&[u8], Score)> {
-        // Only one of them has any.
+        // Only one of the three forms has elements.
         let packed = self.packed.as_ref().map(|all| all.range(places.clone()));
         let listed = self.list.range(places.clone()).map(|one| (one, Score::default()));
         let ordered = self.ordered().range(places).map(|one| (one.bytes(), one.score()));
         ordered.chain(listed).chain(packed.into_iter().flatten())
     }
 
-    /// The same from the last place on.
+    /// Like `scored`, in reverse.
     fn backwards(&self, places: Range<usize>) -> impl Iterator<Item = (&[u8], Score)> {
         let packed: Vec<_> = self.packed.iter().flat_map(|all| all.range(places.clone())).collect();
         let listed = self.list.backwards(places.clone()).map(|one| (one, Score::default()));
@@ -299,7 +304,7 @@ impl Elements {
         }
     }
 
-    /// The same without a copy, if the element has an allocation of its own.
+    /// Like `at`, but shares the element's allocation; `None` if it has none of its own.
     fn shared(&self, place: usize) -> Option<Bytes> {
         match self.value_type.is_list() {
             true => self.list.large(place).map(Bytes::from_owner),
@@ -307,7 +312,7 @@ impl Elements {
         }
     }
 
-    /// The same for a place in the order of scans.
+    /// Like `shared`, for a place in the order of scans.
     fn shared_member(&self, place: usize) -> Option<Bytes> {
         self.items.get(place).cloned().map(Bytes::from_owner)
     }
@@ -317,8 +322,8 @@ impl Elements {
         self.scored(places).map(|(element, _)| element)
     }
 
-    /// A part of the elements that begins at the first of these places: its length, and its
-    /// fingerprint if the node can tell it without a look at the elements.
+    /// The length of a prefix of `places` that follows the structure of the tree. If the prefix is
+    /// a whole subtree, also returns its fingerprint, which needs no visit to the elements.
     pub fn part_at(&self, places: Range<usize>) -> (usize, Option<Fingerprint>) {
         let (count, sum) = match &self.packed {
             Some(packed) => (packed.range(places).count(), None),
@@ -330,8 +335,8 @@ impl Elements {
         (count, sum.map(|Sum { count, bytes, digest, .. }| Fingerprint { count, bytes, digest }))
     }
 
-    /// The place of the first element that does not belong to the beginning. All that do must come
-    /// before it.
+    /// The place of the first element for which `is_beginning` is false, as for a slice. The
+    /// predicate must be false for all later elements.
     pub fn partition_point(&self, is_beginning: impl Fn(&[u8]) -> bool) -> usize {
         match self.value_type.is_list() {
             true => self.list.partition_point(is_beginning),
@@ -339,7 +344,7 @@ impl Elements {
         }
     }
 
-    /// The same for members, with their scores.
+    /// Like `partition_point`, with a predicate on a member's name and score.
     fn count_members(&self, is_beginning: impl Fn(&[u8], Score) -> bool) -> usize {
         match &self.packed {
             Some(all) => all.iter().take_while(|(name, score)| is_beginning(name, *score)).count(),
@@ -347,8 +352,8 @@ impl Elements {
         }
     }
 
-    /// The elements from a place on: one, and more if all together have at most `most_bytes`. Each
-    /// counts `overhead` bytes more.
+    /// The elements from the place `from` on: at least one, and more while they total at most
+    /// `most_bytes`. Each element counts `overhead` extra bytes.
     pub fn part(&self, from: usize, most_bytes: usize, overhead: usize) -> Vec<(Bytes, Score)> {
         let mut bytes = 0;
         let mut part = Vec::new();
@@ -364,8 +369,8 @@ impl Elements {
         part
     }
 
-    /// About how many bytes an answer with so many elements takes until it is sent: each element
-    /// is in it twice, once as a part of the reply and once as it is sent.
+    /// Estimates the memory of a reply with `count` elements until it is sent. Each element counts
+    /// twice: in the reply, and in its encoded form.
     pub fn answer_bytes(&self, count: usize) -> usize {
         let bytes = usize::try_from(self.sum().bytes).unwrap_or(usize::MAX);
         let average = bytes / self.len().max(1);
@@ -420,7 +425,7 @@ impl Elements {
         }
     }
 
-    /// What the key's record says of the elements.
+    /// The summary that the key's record stores as its value.
     pub(super) fn summary(&self) -> Summary {
         let summary = Summary::of(self.value_type, self.sum());
         let counted = summary.counted + self.expiring.counted();

@@ -1,12 +1,17 @@
-//! Expiry and eviction. Both depend only on the replicated state, so every node removes the same
-//! keys and caps hold at every log index.
+//! Expiry, eviction, and the division of max memory (the *cap*) among keyspaces. All depend only on
+//! the replicated state, so every node removes the same keys, and caps hold at every log index.
 //!
-//! The work per entry is bounded. An entry removes up to [`ENTRY_REMOVALS`] due keys and sessions
-//! besides the work of its commands. Below feature level 3, an entry without commands, which the
-//! leader proposes as a tick, removes up to [`TICK_REMOVALS`]. A write also makes room for itself,
-//! which its size bounds. Removal of keys never changes an answer, because expired keys do not
-//! exist for commands and reads. The expired field of a hash exists until it is removed: at once,
-//! unless thousands expire in the same moment.
+//! - The methods of `Change` make room for one write, whose size bounds that work. They never evict
+//!   *spared* keys, such as those of the write itself.
+//! - `Machine::expire_and_evict` removes up to [`ENTRY_REMOVALS`] due keys and sessions in each
+//!   entry. Below feature level 3, a *tick* (an entry without commands) removes up to
+//!   [`TICK_REMOVALS`].
+//! - `Machine::distribute_cap` gives each keyspace its part of the total cap. "default" and the
+//!   numbered databases share one part, as the *group*.
+//!
+//! The removal of an expired key never changes an answer, because commands and reads no longer see
+//! the key. An expired field of a hash exists until it is removed: at once, unless thousands expire
+//! in the same moment.
 
 use std::collections::BTreeSet;
 
@@ -29,16 +34,16 @@ use crate::{
 
 /// The most removals in an entry, besides those that its commands need.
 const ENTRY_REMOVALS: usize = 1024;
-/// The most removals in an entry without commands, up to feature level 2. Clients that write next
-/// wait for so many, so later levels remove as many as in any other entry.
+/// The most removals in a tick, up to feature level 2. The next writes wait for that work, so later
+/// levels use `ENTRY_REMOVALS` for ticks too.
 const TICK_REMOVALS: usize = 8192;
 /// The most removals of an [`Operation::Evict`].
 pub(super) const EVICTION_SLICE: usize = 10_000;
-/// So many expired fields of a hash go in the time that one key takes.
+/// This many expired fields of a hash count as one removal.
 const FIELDS_IN_STEP: usize = 8;
 /// Keyspaces without their own cap share at least this fraction of the total (1/16).
 const SHARED_PART: u64 = 16;
-/// The marks of streams may exceed a cap by this fraction (1/32).
+/// Stream metadata, such as pending entries, may exceed a cap by this fraction (1/32).
 const MARKS_PART: u64 = 32;
 
 impl Change<'_> {
@@ -68,7 +73,7 @@ impl Change<'_> {
         true
     }
 
-    /// Makes room for an entry with `payload` bytes that replaces `current`.
+    /// Makes room for a key that replaces `current`, and has `payload` bytes with its value.
     pub(super) fn make_room(
         &mut self,
         payload: usize,
@@ -84,9 +89,8 @@ impl Change<'_> {
         self.shrink_for(needed.saturating_sub(gone), needed, cap, current)
     }
 
-    /// Makes room for `growth` more bytes of a key with elements, which had `before`. `spared`
-    /// stays. Where keys are evicted, a collection may take half of the cap: otherwise one that
-    /// nobody empties would evict all other keys first.
+    /// Makes room for `growth` more bytes of a collection that had `before` bytes. Does not evict
+    /// `spared`.
     pub(super) fn make_room_to_grow(
         &mut self,
         growth: u64,
@@ -105,7 +109,7 @@ impl Change<'_> {
         }
     }
 
-    /// Whether the same would succeed and remove nothing.
+    /// Whether `make_room_to_grow` would succeed without removing a key.
     pub(super) fn has_room_to_grow(&self, growth: u64, before: u64) -> bool {
         self.keyspace.effective_cap.is_none_or(|cap| {
             before + growth <= self.most_of_one(cap) && self.keyspace.bytes() + growth <= cap
@@ -117,7 +121,8 @@ impl Change<'_> {
         self.keyspace.shared_cap.unwrap_or(SharedCap { cap, pinned: 0 })
     }
 
-    /// The most bytes of a key with elements.
+    /// The most bytes of one collection. If the policy evicts, that is half of the cap: otherwise a
+    /// collection that nobody empties would evict all other keys first.
     fn most_of_one(&self, cap: u64) -> u64 {
         let cap = self.shared_cap(cap).cap;
         if self.keyspace.policy == Policy::NoEviction { cap } else { cap / 2 }
@@ -133,7 +138,7 @@ impl Change<'_> {
         spared: Option<&Record>,
     ) -> Result<(), Rejection> {
         let bound = self.bound(cap).checked_sub(growth).ok_or(Rejection::NoRoom { needed, cap })?;
-        // Orders are unique only within a partition.
+        // A record's order (its number in the eviction queue) is unique only within a partition.
         let is_spared = |record: &Record| {
             spared.is_some_and(|one| one.order() == record.order() && one.key() == record.key())
         };
@@ -145,7 +150,8 @@ impl Change<'_> {
     }
 
     /// Shrinks the keyspace to `bound` bytes after the branch of a transaction, but keeps the keys
-    /// that it wrote. If it only empties streams, it may exceed the cap a little.
+    /// that it wrote. A branch that only reads and splices streams may exceed the cap a little:
+    /// otherwise consumers could not empty a stream in a full keyspace.
     pub(super) fn make_room_after(
         &mut self,
         branch: &[TxnOperation],
@@ -190,6 +196,7 @@ impl Change<'_> {
         spared: impl Fn(&Record) -> bool + Copy,
         spared_keys: usize,
     ) -> bool {
+        // A trial run on a fork only measures the growth of a write.
         if self.is_trial && self.keyspace.policy != Policy::NoEviction {
             return true;
         }
@@ -250,6 +257,7 @@ impl Machine {
     }
 
     /// Removes one slice of expired sessions, expired keys, keys above a cap and dropped keyspaces.
+    /// `idle` means that the entry has no commands.
     pub(super) fn expire_and_evict(&mut self, idle: bool, hash: &mut EntryHash) {
         if !self.is_due(self.clock) {
             return;
@@ -301,6 +309,7 @@ impl Machine {
                     fields => steps = steps.saturating_sub(fields.div_ceil(FIELDS_IN_STEP)),
                 }
             }
+            // The members of the group evict together, after this loop.
             let evicts_alone = !(has_group && (*id == 0 || is_database(*id)));
             while steps > 0 && !dropped && evicts_alone && is_over(change.keyspace) {
                 steps -= 1;
@@ -309,6 +318,7 @@ impl Machine {
                     None => break,
                 }
             }
+            // From level 3 on, a dropped keyspace goes at once. Below it, each step removes a key.
             if dropped && feature_level >= 3 {
                 change.keyspace.clear();
             }
@@ -349,7 +359,8 @@ impl Machine {
         self.share_with_databases();
     }
 
-    /// Maps a keyspace's own cap to its share, if all keyspaces together have this cap.
+    /// Returns a function from a keyspace's configured cap (0 for none) to its cap in force, if the
+    /// total cap is `whole`.
     pub(super) fn caps_within(&self, whole: Option<u64>) -> impl Fn(u64) -> Option<u64> + use<> {
         let given = self.assigned_caps(None);
         let sharing =
@@ -365,7 +376,7 @@ impl Machine {
         }
     }
 
-    /// Whether this budget would lower no keyspace's cap below its keys.
+    /// Whether this budget (usable memory) would lower no keyspace's cap below its size.
     pub fn fits_budget(&self, budget: u64) -> bool {
         self.evicted_by(budget).next().is_none()
     }
@@ -403,10 +414,12 @@ impl Machine {
         }
     }
 
+    /// The sum of the keyspaces' configured caps, without that of `except`.
     pub(super) fn assigned_caps(&self, except: Option<u32>) -> u64 {
         self.keyspaces.iter().filter(|(id, _)| Some(**id) != except).map(|(_, one)| one.cap).sum()
     }
 
+    /// Raises the SIEVE marks of the keys that were read.
     pub(super) fn apply_access_hints(&mut self, hints: &[super::AccessHint]) {
         for hint in hints {
             let (id, order) = Keyspace::of_hint(*hint);

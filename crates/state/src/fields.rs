@@ -1,8 +1,8 @@
 //! The fields of a hash, packed into one value.
 //!
 //! Each field is its name and its value, both with their length in front ([`super::codec`]). Fields
-//! keep the order in which they were added. Each change copies the value, which suits the kilobytes
-//! of a session. A larger hash has [`Elements`](super::Elements).
+//! keep the order in which they were added. Each change copies the value, which is cheap up to a
+//! few kilobytes. A larger hash has [`Elements`](super::Elements).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{HashEdit, MAX_HASH_FIELDS, MAX_VALUE_BYTES, apply::parse_number, codec::wire::Writer};
 use crate::{error::Rejection, time::UnixMillis};
 
-/// Enough for the largest write.
+/// The most bits in the length of a name or a value: enough for the largest write.
 const MAX_LENGTH_BITS: usize = 28;
 const _: () = assert!(super::ValueLimit::MOST.write_bytes() < 1 << MAX_LENGTH_BITS);
 
@@ -44,7 +44,8 @@ impl<'a> Fields<'a> {
         fields.by_ref().count() > 0 && fields.rest.is_empty()
     }
 
-    /// Whether a hash may have so many fields.
+    /// Whether the value is within the limits of a packed hash, in bytes and in fields. A field has
+    /// at least 2 bytes, so a short value needs no count.
     pub(super) fn are_few(value: &[u8]) -> bool {
         value.len() <= MAX_VALUE_BYTES
             && (value.len() <= 2 * MAX_HASH_FIELDS || Fields::new(value).count() <= MAX_HASH_FIELDS)
@@ -145,8 +146,8 @@ pub(super) struct Edited {
 }
 
 impl HashEdit {
-    /// Applies the edit to the fields of a hash, of which a missing key has none. The result may
-    /// have more than a packed hash can have.
+    /// Applies the edit to a packed hash, which is empty for a missing key. The result may exceed
+    /// the limits of a packed hash.
     pub(super) fn apply(&self, fields: &[u8]) -> Result<Edited, Rejection> {
         Ok(match self {
             Self::Set { fields: new, if_absent } => {
@@ -220,8 +221,8 @@ fn delete(fields: &[u8], names: &[Bytes]) -> Edited {
     Edited { fields: (deleted > 0).then(|| out.finish()), count, result: deleted }
 }
 
-/// Copies the fields, and counts them. Where `change` returns something, it is the new value, or
-/// `None` to leave the field out. Neighbours that stay are copied together.
+/// Copies the fields, and returns them with their new count. `change` gets each name, and returns
+/// `None` to keep the field, `Some(None)` to remove it, or `Some(Some(value))` to set it.
 fn copy<'a>(
     fields: &[u8],
     mut change: impl FnMut(&[u8]) -> Option<Option<&'a [u8]>>,

@@ -19,7 +19,7 @@ impl Footprint {
     pub fn of(commands: &[Command]) -> Self {
         let (mut keys, mut is_bounded) = (Vec::new(), true);
         for Command { keyspace, operation, .. } in commands {
-            // Earlier entries have its operations.
+            // Earlier entries have the operations of a staged transaction, so its keys are unknown.
             is_bounded &= !matches!(operation, Operation::Txn(txn) if txn.staged.is_some());
             operation.touches(&mut |touched| match touched {
                 Touched::Data(_, Right::Read) | Touched::Nothing | Touched::SharedRoom => {}

@@ -1,4 +1,4 @@
-//! What the state has let go of, if freeing it takes long.
+//! Data that the state no longer uses, and that is slow to free.
 //!
 //! Freeing a million elements takes a tenth of a second, and nobody can read or write while the
 //! state's lock is held. So [`Machine::apply`](super::Machine::apply) only moves such data here,
@@ -8,7 +8,7 @@ use std::fmt;
 
 /// A structure that can be freed in small steps.
 pub(super) trait Dismantle: Send + Sync {
-    /// Frees it. Calls `rest` after each step of some microseconds.
+    /// Frees it. Calls `rest` after each step of some microseconds, so the caller can pause.
     fn dismantle(self: Box<Self>, rest: &mut dyn FnMut());
 }
 

@@ -71,6 +71,7 @@ impl Ghost {
         self.chunks = vec![None; (buckets as usize).div_ceil(CHUNK_BUCKETS)];
     }
 
+    /// The index of the hash's chunk, and of its bucket in that chunk.
     fn place(&self, hash: u64) -> (usize, usize) {
         let bucket = (((hash & 0xffff_ffff) * self.buckets) >> 32) as usize;
         (bucket / CHUNK_BUCKETS, bucket % CHUNK_BUCKETS)

@@ -1,6 +1,8 @@
 //! The group: "default" and the used [databases](super::databases), which share one cap.
 //!
-//! The group counts as one keyspace when the total cap is distributed, and evicts as one.
+//! The group counts as one keyspace when the total cap (max memory) is distributed, and evicts as
+//! one. Its keyspaces are its *members*. SIEVE keeps keys in a queue, numbered by their *order*.
+//! Each use raises a key's *mark*, and a *hand* lowers the marks as it looks for a victim.
 //!
 //! A command changes one member, and a failed transaction rolls back only that member. So the
 //! command runs with a cap of its own: the group's cap less what the other members cannot evict.
@@ -29,7 +31,7 @@ use crate::planted::{self, Bug};
 /// The hands pass at most this many marked keys for one victim. Then the next key is evicted,
 /// whatever its mark.
 const MAX_PASSED: usize = 1024;
-/// So many steps of a hand count as one removal.
+/// This many steps of a hand count as one removal, so that the search is bounded too.
 const STEPS_PER_REMOVAL: u64 = 64;
 
 /// The state before a command changed the group.
@@ -53,6 +55,7 @@ pub(super) struct SharedCap {
 /// A member that may give victims.
 struct Candidate {
     id: u32,
+    /// Its evictable keys, which are its weight in the random choice.
     keys: u64,
     /// How many spared keys its hands have met since its last victim.
     spared: u64,
@@ -77,6 +80,7 @@ impl Demand {
         self.bytes > 0 && self.removals > 0
     }
 
+    /// Records one removal, which freed `freed` bytes.
     fn count(&mut self, freed: u64) {
         self.bytes = self.bytes.saturating_sub(freed);
         self.removals = self.removals.saturating_sub(1);
@@ -108,7 +112,7 @@ impl Machine {
         self.members().map(|(_, member)| member.bytes()).sum()
     }
 
-    /// `None` without a cap.
+    /// How full the keyspace or its group is; `None` without a cap.
     pub(super) fn fill(&self, id: u32) -> Option<Fill> {
         if self.is_in_group(id) {
             let evictable = self.served_members().map(|(_, member)| member.evictable()).sum();
@@ -126,7 +130,7 @@ impl Machine {
         })
     }
 
-    /// The sum of some bytes of each other member.
+    /// The sum of `bytes` over all members except `id`.
     fn bytes_beside(&self, id: u32, bytes: impl Fn(&Keyspace) -> u64) -> u64 {
         self.members().filter(|(other, _)| **other != id).map(|(_, other)| bytes(other)).sum()
     }
@@ -213,7 +217,7 @@ impl Machine {
             && self.members().any(|(_, member)| is_served(member) && member.has_victims())
     }
 
-    /// Removes up to so many keys above a lowered cap.
+    /// Removes up to `removals` keys while the group is above a lowered cap.
     pub(super) fn evict_from_group(&mut self, removals: usize, hash: &mut EntryHash) {
         if let Some(cap) = self.group_cap().filter(|_| self.group_is_over()) {
             let demand = Demand { bytes: self.group_bytes() - cap, removals };
@@ -253,6 +257,7 @@ impl Machine {
         self.served_members().find_map(|(id, one)| Some((id, one.first_due(self.clock)?.clone())))
     }
 
+    /// Evicts a key from a member, and returns the freed bytes.
     fn evict_member(&mut self, id: u32, victim: &Record, hash: &mut EntryHash) -> u64 {
         let Ok(mut change) = self.change_as_it_is(id, 0, hash) else { return 0 };
         let bytes = change.keyspace.bytes_of(victim);
@@ -260,6 +265,7 @@ impl Machine {
         bytes
     }
 
+    /// Evicts the keys with the nearest deadlines, across all members.
     fn evict_by_deadline(
         &mut self,
         mut demand: Demand,
@@ -267,7 +273,8 @@ impl Machine {
         hash: &mut EntryHash,
     ) {
         while demand.is_open() {
-            // No member has more keys than removals in so many bytes.
+            // Each key counts at least `ENTRY_OVERHEAD_BYTES`, so this many bytes give no member
+            // more victims than the remaining removals.
             let most = (demand.removals as u64).saturating_mul(ENTRY_OVERHEAD_BYTES);
             let (bytes, mut victims) = (demand.bytes.min(most), Vec::new());
             for (id, member) in self.served_members() {

@@ -19,6 +19,7 @@ pub(super) enum EntryKind {
     Recovered = 3,
 }
 
+// Tags that tell the kinds of changes apart in the hash's input.
 const SET: u8 = 1;
 const REMOVED: u8 = 2;
 const OPENED: u8 = 3;
@@ -31,7 +32,7 @@ const KEYSPACE: u8 = 9;
 const SESSION: u8 = 10;
 const LIMITS: u8 = 11;
 const LEVEL: u8 = 12;
-/// The next change sets a hash.
+/// Precedes the tag of a change whose value has the type hash.
 const OF_HASH: u8 = 13;
 const CLAIMED: u8 = 14;
 const RAISED: u8 = 15;
@@ -47,6 +48,7 @@ pub(super) enum Gone {
     Evicted,
 }
 
+/// Computes the state hash after one entry. Apply calls a method for each change that it makes.
 #[derive(Clone)]
 pub(super) struct EntryHash(Xxh3);
 
@@ -139,7 +141,7 @@ impl EntryHash {
         self.bytes(what);
     }
 
-    /// A claim was made, kept or given back. Those that end with a write follow from the write.
+    /// A lease was granted, renewed or released. A write that ends a fill lease implies that end.
     pub(super) fn claimed(&mut self, kind: LeaseKind, name: &[u8], claim: Lease) {
         self.0.update(&[CLAIMED, kind as u8]);
         self.bytes(name);

@@ -4,6 +4,9 @@
 //! A watch on any node reads the changes from here, at its own pace. So a slow client costs no
 //! queue, and a client that lost its connection goes on at another node where it was.
 //!
+//! The history forgets its oldest changes to stay within a limit. Its *floor* is the position of
+//! the last forgotten change. A *stub* is a change without its values.
+//!
 //! # Invariants
 //! 1. Positions ascend. All changes after [`History::floor`] are here, except those of dropped
 //!    keyspaces.
@@ -35,10 +38,11 @@ use super::{
 const CHUNK: usize = 64;
 /// Counted bytes of a change besides its old record. This is replicated state.
 const CHANGE_BYTES: u64 = 128;
-/// A change with fewer bytes of values is not worth shedding.
+/// [`History::shed`] skips changes whose values have no more bytes than this.
 const LARGE_BYTES: usize = 256;
 
-/// An ordinary entry adds at most a quarter of this, and so never needs shedding.
+/// Shedding starts once `excess` is above a quarter of the limit, or of this if it is higher. An
+/// ordinary entry adds less, and so never sheds.
 const LEAST_SHED_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Why a key changed.
@@ -78,9 +82,9 @@ pub struct KeyChange {
     pub(super) cause: Cause,
     pub(super) before: Option<Record>,
     pub(super) after: Option<Record>,
-    /// Whether only its [event](KeyEvent::to_stub) is left.
+    /// Whether the values are gone, and only the [event](KeyEvent::to_stub) is left.
     pub(super) is_stub: bool,
-    /// Its bytes in the history. Reading them from `before` would wait for its memory.
+    /// The counted bytes, cached because reading them from `before` would be a cache miss.
     counted: u32,
     /// The partition of its key if that is known, for the same reason.
     partition: Option<u8>,
@@ -130,8 +134,8 @@ impl KeyChange {
         [&self.before, &self.after].into_iter().flatten().map(Record::own_bytes).sum()
     }
 
-    /// The same change of a large hash, for a watch that gets no fields. To a watch, a hash that is
-    /// too large for one value is like a set.
+    /// The same change of a large hash, for a watch that gets no fields. The new value becomes a
+    /// summary with the type of a set, whose elements watches omit too.
     pub(super) fn without_fields(self, fields: &Elements) -> Self {
         let summary = Summary { value_type: ValueType::Set, ..fields.summary() };
         let after = self.after.map(|after| {
@@ -223,7 +227,7 @@ type Changes = Arc<VecDeque<KeyChange>>;
 #[derive(Debug, Clone, Default)]
 struct Chunk {
     changes: Changes,
-    /// Those that the changes may concern, so that the move of a partition skips most chunks.
+    /// The partitions that the changes may concern, so that a partition's move skips most chunks.
     partitions: PartitionSet,
 }
 
@@ -246,13 +250,14 @@ pub(super) struct History {
     bytes: u64,
     /// The position of the last change that is no longer here.
     floor: Position,
-    /// The same for each keyspace.
+    /// The floor of each keyspace. That of an idle keyspace is lower than `floor`.
     floors: Floors,
     /// The keys of the last changes up to the floor.
     trimmed: TrimmedKeys,
-    /// The highest limit that the end of this entry can have, if it is known.
+    /// An upper bound of the limit at the end of the current entry; `None` if it is unknown.
     most: Option<u64>,
-    /// The bytes that were added above that since the last [`Self::shed`].
+    /// The counted bytes of large changes that were added above that limit, since the last
+    /// [`Self::shed`] or trim.
     excess: u64,
 }
 
@@ -314,12 +319,12 @@ impl History {
         chunks.flat_map(|chunk| (0..chunk.len()).map(move |at| chunk[at].clone()))
     }
 
-    /// Says which limit the end of the next entry has at most.
+    /// Announces an upper bound of the limit at the end of the next entry; `None` if it is unknown.
     pub(super) fn expect_limit(&mut self, most: Option<u64>) {
         self.most = most;
     }
 
-    /// Adds a change at the present revision.
+    /// Records a change at `revision`, and sheds values if the history is far above its limit.
     pub(super) fn note(
         &mut self,
         revision: u64,
@@ -343,14 +348,16 @@ impl History {
         }
     }
 
-    /// Frees the values of the changes that the end of the entry will forget in any case. One entry
-    /// can replace a large value thousands of times.
+    /// Turns large changes into stubs if the trim at the end of the entry will forget them anyway.
+    /// One entry can replace a large value thousands of times.
     ///
     /// The changes themselves stay, because later commands of the entry depend on them. A change is
-    /// sure to go if the highest limit is filled by later ones that cannot go without it: those of
-    /// its keyspace, but not those of the `present` revision, which a transaction may take back.
+    /// sure to be trimmed if later changes exceed the limit `most`, and cannot disappear without
+    /// it. So only changes of the same keyspace count. Changes of the `present` revision count only
+    /// for each other, because a transaction may roll them back.
     fn shed(&mut self, present: u64, most: u64) {
         self.excess = 0;
+        // The bytes of the changes seen so far, by (keyspace, is of the present revision).
         let mut later = BTreeMap::<(u32, bool), u64>::new();
         for Chunk { changes: chunk, .. } in self.chunks.iter_mut().rev() {
             for at in (0..chunk.len()).rev() {
@@ -385,7 +392,7 @@ impl History {
         }
     }
 
-    /// Takes the latest changes back until `len` are left.
+    /// Rolls back the latest changes until `len` are left.
     pub(super) fn truncate(&mut self, len: usize) {
         while self.len > len
             && let Some(Chunk { changes: chunk, .. }) = self.chunks.back_mut()
@@ -431,8 +438,8 @@ impl History {
         }
     }
 
-    /// Forgets the changes and the floor of a keyspace that was dropped or has left. If it returns,
-    /// its arrival ends the watches that have missed a change.
+    /// Forgets the changes and the floor of a keyspace that was dropped or has moved away. If the
+    /// keyspace moves back, its `Arrival` ends the watches that have missed a change.
     pub(super) fn forget_keyspace(&mut self, keyspace: u32) -> Vec<Changes> {
         self.floors.own.remove(&keyspace);
         self.forget(keyspace, PartitionSet::ALL)
@@ -459,8 +466,8 @@ impl History {
             return self.forget_partitions(keyspace, partitions);
         }
         let goes = |change: &KeyChange| change.keyspace == keyspace;
-        // Clients wait meanwhile. So the changes of mixed chunks go into those that were emptied,
-        // which is much faster than new memory.
+        // Clients wait meanwhile. So the changes of mixed chunks are sorted into reused, emptied
+        // chunks, which is much faster than allocating.
         let (mut gone, mut emptied) = (VecDeque::new(), Vec::<Chunk>::new());
         for mut chunk in std::mem::take(&mut self.chunks) {
             let theirs = chunk.changes.iter().filter(|change| goes(change));
@@ -487,9 +494,10 @@ impl History {
         gone.into_iter().chain(emptied).map(|chunk| chunk.changes).collect()
     }
 
-    /// A rebalance does this for each partition. Few changes go, so the others stay where they are.
+    /// `forget` for some partitions. A rebalance calls this for each partition, and few changes
+    /// match, so they are removed in place.
     fn forget_partitions(&mut self, keyspace: u32, partitions: PartitionSet) -> Vec<Changes> {
-        // What was shed must not outlast the later changes that were to push it out.
+        // Trim first: a stub must not outlast the later changes that were to push it out.
         self.trim(self.most.unwrap_or(MAX_HISTORY_BYTES));
         let goes =
             |one: &KeyChange| one.cause != Cause::Cleared && one.concerns(keyspace, partitions);
@@ -530,7 +538,7 @@ impl History {
         Some(self.chunks.range(first..).flat_map(|chunk| chunk.changes.iter()).skip(known))
     }
 
-    /// The same for one keyspace, whatever the others have lost.
+    /// Like `since`, for one keyspace. Only lost changes of that keyspace make it `None`.
     pub(super) fn of_keyspace_since(
         &self,
         keyspace: u32,

@@ -1,4 +1,5 @@
-//! What keyspace notifications, client-side caches and blocked clients need of a change.
+//! A change of a key without its values. Keyspace notifications, client-side caches and blocked
+//! clients need no more, so a node keeps such events after the history has dropped the values.
 
 use super::{Cause, KeyChange, Position, Summary, ValueType, map::Record};
 
@@ -19,6 +20,7 @@ pub(super) struct KeyEffect {
     /// `None` if the key is gone.
     value_type: Option<ValueType>,
     has_ttl: bool,
+    /// Whether the key had the same deadline before the change.
     keeps_ttl: bool,
 }
 
@@ -37,8 +39,8 @@ impl KeyChange {
 }
 
 impl KeyEvent<'_> {
-    /// The smallest change with this event. Its values are empty, and its versions and deadlines
-    /// are 0.
+    /// Builds a *stub*: the smallest change with this event. Its values are empty, and its versions
+    /// and deadlines are 0.
     pub(super) fn to_stub(self) -> KeyChange {
         let KeyEffect { cause, value_type, has_ttl, keeps_ttl } = self.effect;
         let record = |value_type: ValueType| {
@@ -50,6 +52,8 @@ impl KeyEvent<'_> {
             Record::new(self.key, value, value_type, 0, has_ttl.then_some(0), 0)
         };
         let after = value_type.map(record);
+        // An old record is needed only to show an unchanged TTL, or to hold the name of a removed
+        // key.
         let before = match &after {
             Some(after) => keeps_ttl.then(|| after.clone()),
             None => (cause != Cause::Cleared).then(|| record(ValueType::String)),

@@ -1,7 +1,9 @@
 //! A keyspace: its keys, their deadlines, their eviction order and their counted bytes.
 //!
 //! Bytes are computed from keys and values, never read from the allocator, so every node counts the
-//! same.
+//! same. A *record* holds one key with its value and metadata. A small collection is packed into
+//! its record, and a large one has a separate *tree* of elements. *Released* bytes were replaced or
+//! removed, but frozen copies may still keep them alive.
 //!
 //! # Eviction order
 //! The order is SIEVE (Zhang et al., NSDI 2024) over a replicated queue. Each new key gets the next
@@ -16,7 +18,8 @@
 //! # Partitions
 //! A keyspace that is spread is first divided: its keys go from one set of [`Trees`] to one for
 //! each partition (`divided`). Methods that take a key find it in any of them. Those that search,
-//! expire or evict see only the partitions of the [scope](Keyspace::scope).
+//! expire or evict see only the partitions of the [scope](Keyspace::scope): those that this shard
+//! serves. A *place* names one set of trees: a partition, or `None` for the undivided keys.
 //!
 //! Not here: expiry and making room (`eviction`), and the commands (`apply`).
 
@@ -50,8 +53,8 @@ pub(super) use {defragment::Moved, divided::TreeGroup, drain::Parts, trees::Tree
 /// have them in that form. In memory they are packed at every level.
 pub const PACKED_LEVEL: u32 = 4;
 
-/// Counted bytes of an entry besides its key and value. They cover the record's header, its places
-/// in the map, the eviction queue and the deadline index, and the allocator's rounding. This is
+/// Counted bytes of a key besides its name and value. They cover the record's header, its slots in
+/// the map, the eviction queue and the deadline index, and the allocator's rounding. This is
 /// replicated state: a change needs a new feature level.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
@@ -65,13 +68,13 @@ pub(super) const SURELY_SPARED: usize = 1024;
 /// Bits of an order in a hint and in a record: enough for a million new keys per second for nine
 /// years.
 const ORDER_BITS: u32 = 48;
-/// In the hint of a divided keyspace, the partition takes the upper 8 of them.
+/// In the hint of a divided keyspace, the partition replaces the upper 8 bits of the order.
 const PARTITION_SHIFT: u32 = ORDER_BITS - 8;
 /// Orders stay below this limit. The margin to [`ORDER_BITS`] leaves time to notice a state that
 /// runs out of orders.
 pub(super) const MAX_ORDER: u64 = 1 << (ORDER_BITS - 1);
 
-/// So many elements are freed outside of the state's lock.
+/// A removed collection with at least this many elements is freed outside the state's lock.
 const MANY_ELEMENTS: usize = 1000;
 
 /// Keys with their values. A clone is a cheap, frozen copy.
@@ -87,7 +90,8 @@ pub(super) struct Keyspace {
     pub(super) dropped: bool,
     /// Derived from the table of shards.
     pub(super) standing: Standing,
-    /// Of a spread keyspace: the last time that a partition came or was frozen.
+    /// How the keyspace came to this shard. In a spread keyspace: the last time that a partition
+    /// came or was frozen.
     pub(super) arrival: Arrival,
     pub(super) evictions: u64,
     pub(super) expirations: u64,
@@ -101,16 +105,17 @@ pub(super) struct Keyspace {
     pub(super) ghost: Ghost,
     /// Derived: the state's feature level.
     pub(super) feature_level: u32,
-    /// Derived: what is gone but not freed.
+    /// Derived: removed data that is not freed yet.
     garbage: Garbage,
 }
 
-/// What a keyspace is to its shard.
+/// Whether this shard serves a keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     /// The shard serves it.
     Served,
-    /// It is frozen, or the shard waits for the others. Nothing in it changes, not even by expiry.
+    /// The shard owns the keyspace, but it is frozen for a move, or the shard waits for the other
+    /// shards. Nothing in it changes, not even by expiry.
     Held,
     /// It is a copy of another shard's keyspace. Nobody sees it, and only that shard changes it.
     Hidden,
@@ -119,9 +124,9 @@ pub(super) enum Standing {
 /// How a keyspace came from another shard, whose history of its changes is not here.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Arrival {
-    /// The revision of its last change there.
+    /// The revision of its last change on the source shard.
     pub(super) since: u64,
-    /// The revision at which it came.
+    /// The revision at which it arrived; 0 if it has always been here.
     pub(super) at: u64,
 }
 
@@ -147,7 +152,7 @@ impl Keyspace {
         }
     }
 
-    /// An empty keyspace with the same rules. It can take over keys of this one.
+    /// An empty keyspace with the same settings, which can `take_over` keys of this one.
     pub(super) fn beside(&self) -> Self {
         let Self { name, cap, policy, effective_cap, .. } = self;
         let next = if self.is_divided() { MAX_ORDER } else { self.whole.next };
@@ -161,7 +166,7 @@ impl Keyspace {
         }
     }
 
-    /// Takes over a key of another keyspace, which has no key with the same order.
+    /// Adds a record of `from`, with its elements. No key here may have the same order.
     pub(super) fn take_over(&mut self, record: &Record, from: &Self) {
         let tree = from.tree(record).cloned();
         self.edit(from.place_of(record.key()), |trees| {
@@ -182,7 +187,7 @@ impl Keyspace {
         self.sums_in_scope().keys
     }
 
-    /// The keys, those with a deadline, and the counted bytes that this shard owns.
+    /// The totals of what this shard owns: (keys, keys with a deadline, counted bytes).
     pub(super) fn owned(&self) -> (u64, u64, u64) {
         let Sums { keys, expiring, usage, .. } = self.owned_sums();
         (keys, expiring, self.count(usage))
@@ -206,11 +211,12 @@ impl Keyspace {
         self.feature_level >= PACKED_LEVEL
     }
 
+    /// The counted bytes of `usage` at this feature level.
     fn count(&self, usage: Usage) -> u64 {
         usage.as_trees - if self.counts_packed() { usage.saved } else { 0 }
     }
 
-    /// Counted bytes of an entry, with its elements.
+    /// Counted bytes of a key, with its elements.
     pub(super) fn bytes_of(&self, record: &Record) -> u64 {
         self.count(Usage::of(record))
     }
@@ -224,7 +230,7 @@ impl Keyspace {
         self.count(Usage { as_trees, saved: elements.saved(), allocated: 0 })
     }
 
-    /// Counted bytes of an entry with this many bytes of key and value.
+    /// Counted bytes of a key whose name and value have `payload` bytes.
     pub(super) fn counted(payload: usize) -> u64 {
         payload as u64 + ENTRY_OVERHEAD_BYTES
     }
@@ -258,7 +264,7 @@ impl Keyspace {
         self.expired(clock).count() as u64
     }
 
-    /// The records of these keys.
+    /// The records of the scope that have expired, and are not removed yet.
     pub(super) fn expired(&self, clock: UnixMillis) -> impl Iterator<Item = &Record> {
         self.trees_in(self.scope()).flat_map(move |trees| {
             trees.deadlines.iter().take_while(move |record| !is_live(record, clock))
@@ -334,7 +340,7 @@ impl Keyspace {
         Some(id << ORDER_BITS | order)
     }
 
-    /// The keyspace in a hint, and the rest of it.
+    /// Splits a hint into the keyspace's id and the argument for `touched`.
     pub(super) fn of_hint(hint: AccessHint) -> (u32, u64) {
         ((hint >> ORDER_BITS) as u32, hint & ((1 << ORDER_BITS) - 1))
     }
@@ -348,7 +354,7 @@ impl Keyspace {
                 self.whole.touched(hint);
                 return;
             };
-            // The order is the highest one with these bits.
+            // The hint has only the lower bits of the order. Take the newest order with these bits.
             let last = trees.next.saturating_sub(1);
             let order = last.saturating_sub(last.wrapping_sub(hint) & ((1 << PARTITION_SHIFT) - 1));
             if hint <= last && self.edit(place, |trees| trees.touched(order)) {
@@ -358,12 +364,12 @@ impl Keyspace {
         self.whole.touched(hint);
     }
 
-    /// The elements of a record; `None` for a string or a hash.
+    /// The elements of a record; `None` for a string or a packed hash.
     pub(super) fn elements(&self, record: &Record) -> Option<Cow<'_, Elements>> {
         unpack(record).map(Cow::Owned).or_else(|| self.tree(record).map(Cow::Borrowed))
     }
 
-    /// The same, unless they are in the record.
+    /// The elements of a large collection; `None` if the record has no separate tree.
     pub(super) fn tree(&self, record: &Record) -> Option<&Elements> {
         let trees = record.has_tree().then(|| self.trees_of(record.key()))??;
         trees.collections.get(record.order())
@@ -399,7 +405,7 @@ impl Keyspace {
         self.edit(place, |trees| trees.collections.put(record.order(), elements))
     }
 
-    /// Gives a key elements, and a record with their summary.
+    /// Stores a collection under a key. Returns the previous record and the new one.
     pub(super) fn put_elements(
         &mut self,
         key: &[u8],
@@ -434,12 +440,12 @@ impl Keyspace {
         }
     }
 
-    /// Keeps what an edit has cut off for [`Self::take_garbage`].
+    /// Moves the large ranges that an edit has removed to the garbage.
     pub(super) fn free_cut(&mut self, elements: &mut Elements) {
         elements.take_cut().for_each(|cut| self.garbage.add(cut.summary().counted, cut));
     }
 
-    /// Keeps data that nobody needs for [`Self::take_garbage`].
+    /// Moves unused data to the garbage.
     pub(super) fn free(&mut self, data: impl Dismantle + 'static) {
         self.garbage.add(0, data);
     }
@@ -449,7 +455,7 @@ impl Keyspace {
         self.whole.released += bytes;
     }
 
-    /// What nobody needs. Freeing it takes a while.
+    /// Takes the removed data that is slow to free. The caller frees it outside the state's lock.
     pub(super) fn take_garbage(&mut self) -> Garbage {
         std::mem::take(&mut self.garbage)
     }
@@ -480,7 +486,7 @@ impl Keyspace {
         })
     }
 
-    /// The same with the value, the deadline and the [tree](Self::tree) of another key.
+    /// Like `put`, with the value, the deadline and the [tree](Self::tree) of another key.
     pub(super) fn put_shared(
         &mut self,
         key: &[u8],
@@ -494,12 +500,14 @@ impl Keyspace {
         }
     }
 
-    /// The same with the record that `make` returns for the key's order.
+    /// Like `put`, with the record that `make` returns for the key's order. An existing key keeps
+    /// its order.
     fn put_record(
         &mut self,
         key: &[u8],
         make: impl FnOnce(u64) -> Record,
     ) -> (Option<Record>, Record) {
+        // `edit` borrows the whole keyspace, so the ghost table moves out meanwhile.
         let mut ghost = std::mem::take(&mut self.ghost);
         let (old, new, tree) = self.edit(self.place_of(key), |trees| {
             let present = trees.map.get(key).map(|present| (present.order(), present.has_tree()));
@@ -569,7 +577,7 @@ impl Keyspace {
         self.clear_partitions(PartitionSet::ALL);
     }
 
-    /// The same with the keys of some partitions, and with all undivided ones.
+    /// Removes the keys of some partitions, and all undivided keys.
     pub(super) fn clear_partitions(&mut self, partitions: PartitionSet) {
         for place in self.places(partitions) {
             let Some(trees) = self.trees(place) else { continue };
@@ -607,7 +615,7 @@ pub(super) fn versioned(record: &Record) -> Versioned {
     }
 }
 
-/// The record of a key with these elements. It has them if they are small.
+/// Builds the record of a collection: its summary, and its packed elements if they are small.
 pub(super) fn record_of(
     key: &[u8],
     elements: &Elements,
@@ -624,7 +632,7 @@ pub(super) fn record_of(
     Record::new(key, summary.encode(buffer), summary.value_type, version, deadline, order)
 }
 
-/// The elements in a record.
+/// The elements that are packed into a record, if any.
 pub(super) fn unpack(record: &Record) -> Option<Elements> {
     let packed = record.packed()?;
     Some(Elements::of_packed(&record.summary()?, packed))

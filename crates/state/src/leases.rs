@@ -1,4 +1,4 @@
-//! Claims: who holds a lock, and who may fill a key.
+//! Leases for locks and for stampede protection. The code also calls a lease a *claim*.
 //!
 //! A claim belongs to the client that knows its token, and ends at its deadline unless it is
 //! renewed. The token is the revision at which the claim was made. So later claims have higher
@@ -8,11 +8,12 @@
 //!   one. Every write and deletion of the key ends it: the value might have been loaded before.
 //! - **A lock** has a queue of claims. The oldest holds it, and the others wait.
 //!
-//! Claims are no entries: they are never evicted, and scans do not find them.
+//! Claims are not keys of the cache: they are never evicted, and scans do not find them.
 //!
 //! # Invariants
 //! 1. `map` and `deadlines` hold the same records. `bytes` is their counted size.
-//! 2. A record's key is its [`LeaseKey`], and its version is the token.
+//! 2. A record's key, the claim's *place*, is its [`LeaseKey`], and for a lock also the token. The
+//!    record's version is the token.
 
 use std::ops::Bound;
 
@@ -65,8 +66,8 @@ impl AllLeases {
     }
 }
 
-/// The places of the claims with a name: the keyspace, the kind, and the name. The claims of a lock
-/// follow in the order of their tokens, so its name needs its length before it.
+/// The start of a claim's place: the keyspace, the kind, and the name. A lock's claims append their
+/// tokens, which sorts its queue. So the name of a lock needs its length before it.
 #[derive(Debug, Clone)]
 pub(super) struct LeaseKey(Vec<u8>);
 
@@ -92,6 +93,7 @@ pub(super) fn is_claim_of(place: &[u8], keyspace: u32, partitions: PartitionSet)
     let Some(rest) = place.strip_prefix(&keyspace.to_be_bytes()) else { return false };
     let name = match rest {
         [kind, name @ ..] if *kind == LeaseKind::Fill as u8 => name,
+        // A lock: the kind, 2 bytes of length, the name, and 8 bytes of token.
         [_, _, _, name @ .., _, _, _, _, _, _, _, _] => name,
         _ => rest,
     };
@@ -210,7 +212,7 @@ impl Leases {
         first.is_some_and(|first| self.take(first.key()))
     }
 
-    /// The claims of a keyspace that differ from those of an earlier copy: the old and the new one.
+    /// The claims in some partitions of a keyspace that differ from an earlier copy, as (old, new).
     pub(super) fn changes_since<'a>(
         &'a self,
         earlier: &'a Self,
@@ -253,7 +255,7 @@ impl Leases {
         }
     }
 
-    /// Removes the claim at a place.
+    /// Removes the claim at a place. Returns whether it existed.
     pub(super) fn take(&mut self, place: &[u8]) -> bool {
         let Some(record) = self.map.remove(place) else { return false };
         self.deadlines.remove(&record);
@@ -275,6 +277,7 @@ impl Leases {
     }
 }
 
+/// The lease in a record, unless it has expired.
 fn claim(record: &Record, clock: UnixMillis) -> Option<Lease> {
     let deadline = UnixMillis(record.deadline().filter(|_| is_live(record, clock))?);
     Some(Lease { token: record.version(), deadline })

@@ -20,8 +20,8 @@ pub const MAX_BATCH_PREVIOUS: usize = MAX_BATCH_BYTES / MAX_VALUE_BYTES;
 /// The most bytes of values that a transaction may return. In a session, which keeps outcomes, the
 /// limit is [`MAX_VALUE_BYTES`].
 pub const MAX_TXN_ANSWER_BYTES: usize = MAX_BATCH_BYTES - 64 * 1024;
-/// A Take with so much room gets one large element besides. Its caller must take any size, or the
-/// element would be lost.
+/// A pop (`Take`) whose `most_bytes` is at least this may also return one large element. Its caller
+/// must accept a reply of any size, or the element would be lost.
 pub const ANY_ELEMENT_ROOM: usize = MAX_TXN_ANSWER_BYTES + 1;
 /// The most keys in a query.
 pub const MAX_QUERY_KEYS: usize = MAX_BATCH_OPERATIONS;

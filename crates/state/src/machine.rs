@@ -1,4 +1,8 @@
 //! The replicated state machine: its content, its position in the log, and queries.
+//!
+//! [`Machine::apply`] applies an entry of commands, and [`Machine::read`] answers a query. Fields
+//! that are *derived* follow from the others or are local bookkeeping, so snapshots omit them. A
+//! *cap* is a max memory, the *budget* is the usable memory, and *claims* are leases.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -51,37 +55,45 @@ pub struct Machine {
     pub(super) membership: Membership,
     pub(super) clock: UnixMillis,
     pub(super) revision: u64,
+    /// Whether the cluster accepts client writes: see [`Self::is_open`].
     pub(super) open: bool,
     pub(super) state_hash: u64,
     pub(super) feature_level: u32,
     /// By id. Keyspace 0 always exists.
     pub(super) keyspaces: BTreeMap<u32, Keyspace>,
+    /// The id of the next created keyspace.
     pub(super) next_keyspace: u32,
-    /// Derived.
+    /// Derived: the bookkeeping of the numbered databases.
     pub(super) databases: Databases,
     /// The operator's cap on all keyspaces together, in bytes; 0 for none.
     pub(super) cap: u64,
     /// The smallest memory budget of all members, in bytes; 0 for none.
     pub(super) budget: u64,
     pub(super) sessions: Sessions,
+    /// The latest changes, for watches.
     pub(super) history: History,
+    /// The leases on locks, and on the right to fill a key.
     pub(super) claims: Leases,
+    /// The operations of large transactions whose last entry has not come yet.
     pub(super) staged: Staged,
     pub(super) value_limit: ValueLimit,
+    /// The pieces of a large command whose last entry has not come yet.
     pub(super) assembly: Option<Assembly>,
-    /// `None` if this is the only shard, and always was.
+    /// The table of each keyspace's owner. `None` if this is the only shard, and always was.
     pub(super) shards: Option<Arc<ShardTable>>,
     /// Derived from that table, for each keyspace that is spread.
     pub(super) partition_maps: BTreeMap<u32, Arc<super::PartitionMap>>,
+    /// The Raft ids of removed members.
     pub(super) retired: BTreeSet<u64>,
+    /// The last recorded start of each member, by name. It detects copied volumes.
     pub(super) boots: BTreeMap<String, BootRecord>,
     /// Derived: bytes released by removed keyspaces since [`Self::take_released`].
     pub(super) released: u64,
     /// Not replicated: the last changes of keyspaces that have moved away, the oldest first.
     pub(super) departures: VecDeque<Arc<Departure>>,
-    /// Derived: what is gone but not freed, besides that of the keyspaces.
+    /// Derived: removed data that is not freed yet, besides that of the keyspaces.
     pub(super) garbage: Garbage,
-    /// Not replicated: it is empty between entries.
+    /// Measures the cost of the current entry. Not replicated: it is empty between entries.
     pub(super) meter: Meter,
     /// Set on a fork that only finds out how much a write would evict.
     pub(super) is_trial: bool,
@@ -148,10 +160,12 @@ impl Machine {
         hash.stamp(stamp);
         let passed_ms = stamp.now.0.saturating_sub(self.clock.0);
         self.clock = self.clock.max(stamp.now);
+        // The history's limit follows the budget, so it is unknown if this entry sets the budget.
         let sets_budget = |one: &Command| matches!(one.operation, Operation::SetBudget(_));
         let limit = (!commands.iter().any(sets_budget)).then(|| self.history_limit());
         self.history.expect_limit(limit);
         self.apply_access_hints(&stamp.access_hints);
+        // Each entry does a slice of the background work before its commands.
         self.divide_and_spread((!commands.is_empty()).then_some(passed_ms), &mut hash);
         self.expire_and_evict(commands.is_empty(), &mut hash);
         let mut applied = Vec::with_capacity(commands.len());
@@ -239,7 +253,7 @@ impl Machine {
         self.membership.nodes.keys().find(|id| self.retired.contains(id)).copied()
     }
 
-    /// Moves to the next log position.
+    /// Moves to the next log position, and begins the state hash of that entry.
     fn enter(&mut self, at: LogPosition, kind: EntryKind) -> EntryHash {
         assert!(!self.is_unloaded, "cannot apply entry {}: the keys are unloaded", at.index);
         let (term, index) = self.last_applied.map_or((0, 0), |last| (last.term, last.index + 1));
@@ -293,7 +307,7 @@ impl Machine {
         Self::default().view(0).expect("a new machine has the default keyspace")
     }
 
-    /// All that this shard owns, also what it does not serve during a move or a recovery.
+    /// Views of all data that this shard owns, even if a move or a recovery keeps it from serving.
     pub fn owned_views(&self) -> Vec<(KeyspaceInfo, View)> {
         let with_view = |info: KeyspaceInfo| {
             let mut view = self.view(info.id)?;
@@ -448,7 +462,7 @@ impl Machine {
     }
 
     /// Gives up all keys, to make room for the state of a snapshot that will replace this one. From
-    /// now on it refuses every query with `NotOpen`, and panics at an entry or a freeze.
+    /// then on the machine refuses every query with `NotOpen`, and panics at an entry or a freeze.
     pub fn unload(&mut self) -> Garbage {
         self.is_unloaded = true;
         self.keyspaces.values_mut().for_each(Keyspace::clear);
@@ -461,8 +475,8 @@ impl Machine {
         self.is_unloaded
     }
 
-    /// What is gone and takes a while to free, which should happen without a lock. Not part of the
-    /// replicated state.
+    /// Takes the removed data that is slow to free. The caller should free it without the lock. Not
+    /// part of the replicated state.
     pub fn take_garbage(&mut self) -> Garbage {
         let mut garbage = std::mem::take(&mut self.garbage);
         self.keyspaces.values_mut().for_each(|one| garbage.append(one.take_garbage()));
@@ -484,19 +498,19 @@ impl Machine {
         self.keyspaces.values().map(Keyspace::keys).sum()
     }
 
-    /// The same without the copies of keyspaces that move here.
+    /// The number of keys without the copies of keyspaces that are moving to this shard.
     pub fn own_keys(&self) -> u64 {
         let own = self.keyspaces.values().filter(|one| one.standing != Standing::Hidden);
         own.map(|keyspace| keyspace.owned().0).sum()
     }
 
-    /// Counted bytes of all entries: keys, values and
+    /// Counted bytes of all keys: their names, values and
     /// [`ENTRY_OVERHEAD_BYTES`](super::ENTRY_OVERHEAD_BYTES) each.
     pub fn bytes(&self) -> u64 {
         self.keyspaces.values().map(Keyspace::bytes).sum()
     }
 
-    /// About the most bytes that a snapshot takes: entries, sessions, locks, and the latest
+    /// About the most bytes that a snapshot takes: keys, sessions, locks, and the latest
     /// changes with the values before them.
     pub fn snapshot_bytes(&self) -> u64 {
         self.bytes() + self.sessions.bytes() + self.claims.bytes() + self.history.bytes()
@@ -521,7 +535,7 @@ impl Machine {
         (self.membership_at, &self.membership)
     }
 
-    /// Whether the cluster accepts client writes. It does once every founding voter has
+    /// Whether the cluster accepts client writes. It does once every seed node has
     /// acknowledged an entry.
     pub fn is_open(&self) -> bool {
         self.open

@@ -28,19 +28,19 @@ pub struct BootRecord {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     /// The voters' Raft ids, ascending. One list normally; two during a membership change, when
-    /// decisions need a majority of both; none before the cluster is founded.
+    /// decisions need a majority of both; none before the cluster's bootstrap.
     pub configs: Vec<Vec<u64>>,
     /// All members by Raft id. Those in no config are learners.
     pub nodes: BTreeMap<u64, MemberNode>,
 }
 
-/// Whether `count` of so many voters are a majority: more than half. No voters have no majority.
+/// Whether `count` is more than half of `voters`. An empty set of voters has no majority.
 pub fn is_majority(count: usize, voters: usize) -> bool {
     2 * count > voters
 }
 
-/// Whether a majority of the voters counts. During a change of the membership `configs` holds two
-/// sets of voters, and each needs its majority. Without voters there is no quorum.
+/// Whether `counts` is true for a majority of the voters. During a membership change, `configs`
+/// holds two sets of voters, and each needs its majority. Without voters there is no quorum.
 pub fn has_quorum<C>(configs: &[C], counts: impl Fn(&u64) -> bool) -> bool
 where
     for<'a> &'a C: IntoIterator<Item = &'a u64>,

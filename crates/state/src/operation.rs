@@ -1,8 +1,12 @@
 //! The table of all operations: what a command in the log can do.
 //!
 //! A row has the operation's family, the feature level that it needs, its number in the log, and
-//! its fields. All else about it is in one `impl` of the [family](super::operations), which
-//! compiles only if it is complete. The functions at the end ask the rows, for all other modules.
+//! its fields. A row with several numbers has as many *forms*: variants of its encoding.
+//!
+//! From the table, a macro generates the enum [`Operation`], its decoder, and one type for each
+//! row. That type implements the trait of its [family](super::operations), which has the
+//! operation's checks, encoding and effect. The methods at the end of this file dispatch to these
+//! types with `ask!`.
 
 use std::{collections::BTreeMap, marker::PhantomData};
 
@@ -33,7 +37,7 @@ enum Family {
     Groups,
     /// [`Alone`]: all others. Each of them is a command of its own.
     Alone,
-    /// The same, but only the leader may propose them.
+    /// As `Alone`, but only the leader may propose them.
     Leaders,
 }
 
@@ -58,7 +62,7 @@ pub(super) trait Row: Sized {
     }
 }
 
-/// Chooses what applies to a family.
+/// Expands to the one of three expressions that belongs to the family.
 macro_rules! by_family {
     (Keys, $keys:expr, $groups:expr, $alone:expr) => {
         $keys
@@ -119,7 +123,7 @@ macro_rules! operations {
             }
         }
 
-        /// Asks an operation's row, as its family answers.
+        /// Binds the operation's row type to a name, and evaluates the expression of its family.
         macro_rules! ask {
             (
                 $d operation:expr, $d row:ident =>
@@ -247,13 +251,13 @@ operations! { $
         /// Which elements.
         take: crate::Take,
     };
-    /// Give a key the value and the time to live of another one. Whatever it had is replaced.
+    /// Rename or copy a key, with its time to live. An existing target is replaced.
     Keys, level 2, number 27: Transfer {
-        /// The other key. Nothing happens if it is missing.
+        /// The source. Nothing happens if it is missing.
         from: Bytes,
-        /// The key.
+        /// The target.
         to: Bytes,
-        /// Whether the other key stays.
+        /// Whether the source stays.
         copies: bool,
     };
     /// Overwrite a part of a string. Zeros fill a gap before it. A missing key gets the string, and
@@ -266,14 +270,14 @@ operations! { $
         /// The new bytes.
         part: Bytes,
     };
-    /// The same for several parts, in their order.
+    /// Overwrite several parts of a string, in their order.
     Keys, level 6, number 43: Patch {
         /// The key.
         key: Bytes,
         /// The parts.
         parts: Vec<crate::StringPart>,
     };
-    /// Give a key of another keyspace the value and the time to live of a key of this one.
+    /// Move or copy a key to another keyspace, with its time to live.
     Alone, level 4, number 35: Relocate {
         /// The source.
         from: Bytes,
@@ -281,47 +285,47 @@ operations! { $
         keyspace: u32,
         /// The target.
         to: Bytes,
-        /// What happens to both.
+        /// Whether the source stays, and whether an existing target is replaced.
         how: crate::Relocation,
     };
-    /// Get the right to fill a key with a value that is loaded elsewhere. Only one client has it at
-    /// a time, and it ends with the next write to the key.
+    /// Get a fill lease: the right to write a value that is loaded elsewhere (stampede protection).
+    /// Only one client has the lease at a time, and it ends with the next write to the key.
     Alone, level 1, number 20: ClaimFill {
         /// The key.
         key: Bytes,
         /// The key's version; 0 if it is missing. If it has changed, nobody need fill it.
         version: u64,
-        /// The right ends after this many milliseconds.
+        /// The lease ends after this many milliseconds.
         ttl_ms: u64,
     };
-    /// Keep the right to fill a key, or give it back.
+    /// Renew or release a fill lease.
     Alone, level 6, number 45: KeepFill {
         /// The key.
         key: Bytes,
         /// The token.
         token: u64,
-        /// Keep it this many milliseconds from now. `None` gives it back.
+        /// The lease ends this many milliseconds from now. `None` releases it.
         ttl_ms: Option<u64>,
     };
     /// Take a lock.
     Alone, level 1, number 21 | 22: Lock {
         /// The lock's name. It follows the rules of keys.
         name: Bytes,
-        /// The lock is lost after this many milliseconds, unless it is kept.
+        /// The lock is lost after this many milliseconds, unless it is renewed.
         ttl_ms: u64,
         /// If another client holds the lock, wait in its queue.
         queue: bool,
     };
-    /// Keep a lock, or a place in its queue.
+    /// Renew a lock, or a place in its queue.
     Alone, level 1, number 23: KeepLock {
         /// The lock's name.
         name: Bytes,
         /// The token.
         token: u64,
-        /// Keep it this many milliseconds from now.
+        /// The lock or the place is lost this many milliseconds from now.
         ttl_ms: u64,
     };
-    /// Give a lock back, or leave its queue.
+    /// Release a lock, or leave its queue.
     Alone, level 1, number 24: Unlock {
         /// The lock's name.
         name: Bytes,
@@ -353,15 +357,15 @@ operations! { $
         /// revision in its outcome.
         up_to: u64,
     };
-    /// The same in some partitions of a spread keyspace.
+    /// A [`Operation::DeleteSlice`] in some partitions of a spread keyspace.
     Alone, level 4, number 36: DeleteSliceOf {
         /// The partitions.
         partitions: crate::PartitionSet,
         /// As in [`Operation::DeleteSlice`].
         prefix: Bytes,
-        /// As there.
+        /// As in [`Operation::DeleteSlice`].
         after: Bytes,
-        /// As there.
+        /// As in [`Operation::DeleteSlice`].
         up_to: u64,
     };
     /// Open a session for exactly-once writes.
@@ -410,8 +414,8 @@ operations! { $
     Alone, level 3, number 33: Step(step: crate::ShardStep);
     /// A part of a keyspace that moves to this shard.
     Alone, level 3, number 34 | 37: Copy(batch: Box<crate::CopyBatch>);
-    /// Make this cluster a shard, or say where the shards are now. Only the leader proposes this,
-    /// and that of a new cluster does so before [`Operation::Open`].
+    /// Make this cluster a shard, or update the addresses of the shards. Only the leader proposes
+    /// this; in a new cluster, it does so before [`Operation::Open`].
     Leaders, level 3, number 32: SetShards {
         /// The number of this shard.
         shard: u32,
@@ -426,7 +430,7 @@ operations! { $
     /// Forget the changes up to this revision, whose old values take space in every snapshot. Only
     /// the leader proposes this, while disks are full.
     Leaders, level 5, number 38: TrimHistory(revision: u64);
-    /// Lower the cap in force of a keyspace, so that it pays for the allocator's rounding of its
+    /// Lower the effective cap of a keyspace, so that it pays for the allocator's rounding of its
     /// keys. Only the leader proposes this.
     Leaders, level 5, number 39: SetSurcharge {
         /// The id of the keyspace.
@@ -471,7 +475,7 @@ operations! { $
     /// Raise the feature level, because every member now supports it. Only the leader proposes
     /// this.
     Leaders, level 1, number 17: RaiseLevel(level: u32);
-    /// Open the state for client writes: every founding voter has acknowledged an entry. Only the
+    /// Open the state for client writes: every seed voter has acknowledged an entry. Only the
     /// leader proposes this, once.
     Leaders, level 1, number 5: Open;
     /// Record the start of a member: its boot counter and nonce. Only the leader proposes this.
@@ -499,7 +503,8 @@ impl Operation {
             )
     }
 
-    /// Whether the operation may be part of a batch or a transaction.
+    /// Whether it is a *plain* operation: one on keys, which may be part of a batch or a
+    /// transaction.
     pub fn is_plain(&self) -> bool {
         self.family() == Family::Keys
     }
@@ -578,7 +583,7 @@ impl Operation {
         )
     }
 
-    /// What the operation does to the tables that all clients share.
+    /// Whether the operation opens or closes a session, or adds or ends a lease.
     pub fn table_change(&self) -> TableChange {
         ask!(self, row =>
             keys: row.facts().fills.map_or(TableChange::None, TableChange::EndsClaim),
@@ -587,8 +592,8 @@ impl Operation {
         )
     }
 
-    /// A test for the kind of outcome that the operation has. Only what clients may send together
-    /// with other operations has one.
+    /// A predicate that accepts the kind of outcome that this operation returns. Only plain
+    /// operations and transactions have one: for all others, it accepts nothing.
     pub fn expected_outcome(&self) -> fn(&Outcome) -> bool {
         ask!(self, row =>
             keys: row.expected_outcome(),
@@ -637,7 +642,7 @@ impl Operation {
         }
     }
 
-    /// About how many plain operations take as long as those on elements in this one.
+    /// The estimated time for the operation's work on elements, in units of one plain operation.
     pub(super) fn elements_cost(&self) -> usize {
         ask!(self, row =>
             keys: row.facts().effort.of_elements(),
@@ -655,7 +660,7 @@ impl Operation {
         )
     }
 
-    /// Writes the operation into a record.
+    /// Encodes the operation: its number, then its fields.
     pub(super) fn put(&self, out: &mut Writer) {
         ask!(self, row =>
             keys: {
@@ -673,7 +678,8 @@ impl Operation {
         )
     }
 
-    /// Tells a forecast what the operation may do in a transaction.
+    /// Adds the operation's worst case to the forecast, which decides whether a transaction must be
+    /// able to roll back. `is_open` means that the effect cannot be predicted.
     pub(super) fn forecast<'a>(
         &'a self,
         forecast: &mut Forecast<'a>,

@@ -1,12 +1,16 @@
-//! Optimistic transactions: a change runs on a copy first, and the log gets only its result.
+//! Optimistic transactions: commands run on a snapshot first, and the log gets only their writes.
 //!
-//! Some changes depend on what is stored in ways that no operation can express, such as appending
-//! to a value. The node runs such a change on a frozen copy of the keyspace, and collects two sets:
-//! what the change found at each key, and what it wrote. Together they are a transaction, which
-//! every node applies. It repeats the writes if all that was found is still there.
+//! Scripts and read-modify-write commands depend on stored data in ways that no operation can
+//! express. The node runs them on a frozen copy of the keyspace, and collects two sets. The *read
+//! set* has the state of each key before its first use, and the *write set* has the operations.
+//! Together they become a [`Txn`], whose writes every node applies if the read set is unchanged.
 //!
-//! The copy uses the code that applies commands, so both give the same outcomes. It never evicts:
-//! the transaction does that.
+//! The `Txn` states its read set in one of two ways. An *exact* read set has a compare for each
+//! key. A *hashed* one has 8 bytes for each key, but apply can check it only while the history of
+//! changes reaches back to the snapshot.
+//!
+//! The copy uses the code that applies commands, so both give the same outcomes. Nothing is evicted
+//! from the copy: apply does that.
 
 mod merge;
 pub(super) mod repeatable;
@@ -34,55 +38,64 @@ use crate::{
     time::UnixMillis,
 };
 
-/// A frozen copy of a keyspace, and what changes have read and written there.
+/// A running transaction: a snapshot of a keyspace, with the read set and the write set so far.
 ///
-/// A write to the whole copy would copy the nodes of its trees. So a change works on a small
-/// keyspace, which gets each key when it is used first.
+/// A write to the snapshot would copy the nodes of its trees. So operations work on `view`, a small
+/// keyspace that loads each key from the snapshot at its first use.
 pub struct OptimisticTxn {
-    /// The keyspace before the first change.
+    /// The snapshot. It never changes.
     before: View,
-    /// The keys in use, after the operations so far.
+    /// Only the keys in use, with the writes so far.
     view: View,
-    /// The keys that came from `before`, in that order, and the same as a set.
+    /// The keys that were loaded from `before` into `view`, in that order.
     taken: Vec<Bytes>,
+    /// The same keys as a set.
     is_taken: BTreeSet<Bytes>,
-    /// The whole keyspace after the operations so far, once a change has searched it.
+    /// All keys, with the writes so far. Only built if a caller asks for [`Self::view()`].
     whole: Option<View>,
-    /// What each key had before its first use. `None` if the change only replaced the key, whatever
-    /// it had.
+    /// The state of each key before its first use. `None` after a *blind write*, which replaces the
+    /// key whatever it had.
     read_set: BTreeMap<Bytes, Option<Test>>,
-    /// The keys that have `None` there, in the order of their first writes.
+    /// The keys that have `None` in `read_set`, in the order of their first writes.
     replaced: Vec<Bytes>,
-    /// Other conditions that held at the beginning.
+    /// The conditions on hash fields that held in the snapshot. They replace a test of the whole
+    /// key.
     tested: Vec<Compare>,
     /// The writes, in order.
     write_set: Vec<TxnOperation>,
-    /// The bytes of keys and values in `write_set`, and the zeros that it adds to values.
+    /// The bytes of keys and values in `write_set`, and the zeros with which it pads strings.
     written_bytes: usize,
-    /// For large strings: the bytes that apply copies, because each write makes a new record.
+    /// For each large string that is changed in part: the bytes that apply would copy, because each
+    /// such write makes a new record.
     copied: BTreeMap<Bytes, usize>,
-    /// The bytes of the last copy of each of them.
+    /// The bytes of one copy of each string in `copied`.
     kept_copies_bytes: usize,
     /// About what it costs to run the writes again, in bytes: see [`Self::attempt`].
     replay_cost: usize,
     /// Whether a failed attempt has run the writes again.
     has_replayed: bool,
+    /// A hash of the results of the writes, which apply must reproduce.
     digest: ResultDigest,
-    /// The latest deadline of a key that has expired, and the earliest one of the others.
+    /// Among the loaded keys: the latest deadline that has passed, and the earliest one that has
+    /// not. A hashed read set is valid only between the two.
     deadlines: (UnixMillis, Option<UnixMillis>),
 }
 
-/// A transaction that depends on so many keys, or is so large, has one condition for all of them.
-/// Only such a transaction may come in several log entries.
+/// From this many used keys on, a transaction is large. It then gets a hashed read set, unless
+/// [`OptimisticTxn::into_retried_txn`] makes it exact.
 const MANY_KEYS: usize = 8;
+/// From this many writes on, a transaction is large, too.
 const MANY_WRITES: usize = 1024;
+/// From this many written bytes on, a transaction is large, too.
 const MANY_BYTES: usize = 1024 * 1024;
-/// A string with so many bytes is large. Once its writes would copy that many, they become one.
+/// From this length on, a string is overwritten in place, and its copies are counted.
 const LARGE_BYTES: usize = 4 * 1024;
+/// If apply would copy this many bytes of large strings, their writes are merged.
 const MANY_COPIED_BYTES: usize = 8 * 1024 * 1024;
-/// The most [cost](OptimisticTxn::replay_cost) of writes that run again, and that of one write
-/// besides its bytes. Together that takes some milliseconds.
+/// From this [cost](OptimisticTxn::replay_cost) on, a replay takes some milliseconds, and
+/// [`OptimisticTxn::attempt`] saves a copy instead.
 const MAX_REPLAY_COST: usize = 4 * 1024 * 1024;
+/// The replay cost of one write, besides its bytes.
 const WRITE_COST: usize = 1024;
 
 impl OptimisticTxn {
@@ -109,8 +122,7 @@ impl OptimisticTxn {
         }
     }
 
-    /// The whole keyspace after the operations so far. What is read in it does not join the read
-    /// set.
+    /// The whole keyspace after the operations so far. Reads of this view do not join the read set.
     pub fn view(&mut self) -> &View {
         self.whole.get_or_insert_with(|| {
             let mut whole = self.before.clone();
@@ -125,14 +137,15 @@ impl OptimisticTxn {
         Some((self.before.partitions()?, self.before.has_slot_rule()))
     }
 
-    /// Whether the read set and the write set are so small that several may be in flight.
+    /// Whether the read set and the write set are small enough for the next batch of transactions
+    /// to overlap with this one.
     pub fn is_small(&self) -> bool {
         self.read_set.len().max(self.write_set.len()) < MANY_WRITES
             && self.written_bytes < MANY_BYTES / 8
             && self.copied.is_empty()
     }
 
-    /// Whether all that the change has read is in the read set.
+    /// Whether the read set covers all reads: nobody has called [`Self::view()`].
     pub fn is_complete(&self) -> bool {
         self.whole.is_none()
     }
@@ -189,6 +202,7 @@ impl OptimisticTxn {
         operation.keys().try_for_each(|key| validate_key(key))?;
         self.view.value_limit.check(operation.longest())?;
         resolve_deadlines(&mut operation, self.clock());
+        // The length of the stored string, if apply must copy it for this write; else 0.
         let length = match &operation {
             Operation::Overwrite { key, .. } => self.string_len(key),
             Operation::Touch { key, .. } if self.view.feature_level < METERED_LEVEL => {
@@ -196,6 +210,7 @@ impl OptimisticTxn {
             }
             _ => 0,
         };
+        // An overwrite past the end pads the string with zeros.
         let zeros = match &operation {
             Operation::Overwrite { at, .. } => (*at as usize).saturating_sub(length),
             _ => 0,
@@ -215,12 +230,15 @@ impl OptimisticTxn {
                 self.replaced.push(key.clone());
             }
         }
+        // A replay would search these lists again, so their bytes add to its cost.
         let searched = operation.keys().filter(|_| operation.is_search());
         let searched = searched.filter_map(|key| self.view.keyspace.get(key)?.summary());
         let searched: usize = searched.map(|list| list.counted as usize).sum();
         let (outcome, has_changed) = self.view.operate(&operation);
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
+        // A write without effect is not logged. A blind write always is: its key is not compared,
+        // so the write may have an effect in apply.
         if has_changed || ignores_before {
             if let Some(key) = operation.key().filter(|_| length >= LARGE_BYTES) {
                 let copied = self.copied.entry(key.clone()).or_default();
@@ -237,7 +255,7 @@ impl OptimisticTxn {
         Ok(outcome)
     }
 
-    /// The most writes, and the most bytes of them.
+    /// The most writes, and the most bytes of them. Large transactions need feature level 3.
     fn most_writes(&self) -> (usize, usize) {
         match self.view.feature_level {
             ..3 => (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES),
@@ -252,12 +270,13 @@ impl OptimisticTxn {
         found.filter(|one| one.value_type() == ValueType::String).map_or(0, |one| one.value().len())
     }
 
-    /// Runs several operations, and takes back their writes if `run` fails. What they have read
-    /// stays in the read set, because the failure depends on it.
+    /// Runs several operations, and rolls back their writes if `run` fails. Their reads stay in the
+    /// read set, because the failure depends on them.
     ///
-    /// A saved copy would make each write copy the nodes of its trees, and few attempts fail. So
-    /// the first failure runs the earlier writes again instead, if that costs little, or if a saved
-    /// copy would keep a large string from being overwritten in place.
+    /// A rollback either restores a saved copy of the views, or replays the earlier writes. A saved
+    /// copy makes each write copy the nodes of its trees, and few attempts fail. So the first
+    /// failure replays, if that costs little, or if a saved copy would keep a large string from
+    /// being overwritten in place.
     ///
     /// # Errors
     /// The error of `run`.
@@ -275,7 +294,7 @@ impl OptimisticTxn {
             return done;
         }
         (self.written_bytes, self.digest) = before;
-        // These keys have their old values again. A later read must find and compare them.
+        // The blind writes are undone. A later read must load and compare these keys.
         self.replaced.drain(replaced..).for_each(|key| drop(self.read_set.remove(&key)));
         let has_written = self.writes() > writes;
         self.write_set.truncate(writes);
@@ -294,13 +313,14 @@ impl OptimisticTxn {
         done
     }
 
-    /// Whether this holds, after the operations so far.
+    /// Whether a compare holds, after the operations so far. The transaction then depends on its
+    /// key, or only on the tested fields of a hash.
     pub fn holds(&mut self, compare: &Compare) -> bool {
         self.take_key(&compare.key);
         let holds = self.view.change(Shared::No, |change| change.holds(compare)).0
             && !self.hides_write(compare);
         match compare.test {
-            // If the key was used before, its state is in the read set, or was replaced here.
+            // If the key was used before, its state is in the read set, or was written blindly.
             Test::Fields(_) if self.read_set.contains_key(&compare.key) => {}
             Test::Fields(_) => self.tested.extend(holds.then(|| compare.clone())),
             _ => self.add_to_read_set(&compare.key),
@@ -333,12 +353,12 @@ impl OptimisticTxn {
         self.read_set.len()
     }
 
-    /// The keys of all writes but the first ones.
+    /// The keys of all writes, except those of the first `but` writes.
     pub fn written(&self, but: usize) -> impl Iterator<Item = &Bytes> {
         self.write_set.iter().skip(but).flat_map(TxnOperation::keys)
     }
 
-    /// Whether other changes will probably fit.
+    /// Whether the writes of further commands will probably fit into the same transaction.
     pub fn has_room(&self) -> bool {
         self.writes() < MAX_TXN_OPERATIONS / 4
             && self.written_bytes < MAX_BATCH_BYTES / 4
@@ -350,7 +370,7 @@ impl OptimisticTxn {
         (self.view.feature_level >= METERED_LEVEL).then_some(self.digest)
     }
 
-    /// The feature level, on which depends what the change may write.
+    /// The feature level, which limits the operations that may be written.
     pub fn feature_level(&self) -> u32 {
         self.view.feature_level
     }
@@ -366,18 +386,19 @@ impl OptimisticTxn {
         self.view.ttl_clock
     }
 
-    /// The transaction that has the same effect if nothing changed meanwhile; `None` if the
-    /// transaction changed nothing.
+    /// The transaction for the log, which has the same effect if the read set is unchanged; `None`
+    /// if there are no writes.
     pub fn into_txn(self) -> Option<Txn> {
-        // The evictions before a large write may displace the history.
+        // The evictions before a large write may displace the history that a hashed read set needs.
         match self.view.feature_level >= METERED_LEVEL && self.written_bytes >= MANY_BYTES {
             true => self.into_retried_txn(),
             false => self.finish(false),
         }
     }
 
-    /// The same for another attempt. A few large values can displace the history of changes, which
-    /// a hashed read set needs. So it compares each key, unless it has read very many.
+    /// As [`Self::into_txn`], but with an exact read set unless that would be very large. This
+    /// suits a retry or a large write: a few large values can displace the history, which fails a
+    /// hashed read set.
     pub fn into_retried_txn(self) -> Option<Txn> {
         let read = || self.read_set.iter().filter(|(_, test)| test.is_some());
         let is_exact = self.view.value_limit.allows_large()
@@ -386,6 +407,8 @@ impl OptimisticTxn {
         self.finish(is_exact)
     }
 
+    /// Builds the transaction. `is_exact` asks for a compare for each key that was read; a small
+    /// transaction always gets these.
     fn finish(mut self, is_exact: bool) -> Option<Txn> {
         self.merge_writes();
         if self.write_set.is_empty() {
@@ -394,6 +417,8 @@ impl OptimisticTxn {
         let is_small = self.read_set.len() < MANY_KEYS
             && self.write_set.len() < MANY_WRITES
             && self.written_bytes < MANY_BYTES;
+        // Hashed read sets need feature level 3. From `METERED_LEVEL` on, every transaction has
+        // one, if only without keys: it tells apply to return the digest.
         if is_small && self.view.feature_level < METERED_LEVEL || self.view.feature_level < 3 {
             let compares = self.read().collect();
             return Some(Txn { compares, then: self.write_set, ..Txn::default() });
@@ -416,7 +441,7 @@ impl OptimisticTxn {
         }
     }
 
-    /// Brings a key into the small keyspace, unless it was there before.
+    /// Loads a key from the snapshot into `view` at its first use, and records its deadline.
     fn take_key(&mut self, key: &Bytes) {
         if !self.read_set.contains_key(key) && self.is_taken.insert(key.clone()) {
             self.taken.push(key.clone());
@@ -434,7 +459,7 @@ impl OptimisticTxn {
     }
 }
 
-/// Whether the operation has the same outcome whatever the key had before.
+/// Whether the operation is a blind write: it has the same outcome whatever the key had before.
 fn ignores_before(operation: &Operation) -> bool {
     let Operation::Set { condition, ttl, return_previous, .. } = operation else { return false };
     *condition == Condition::None && *ttl != Ttl::Keep && !return_previous
@@ -450,7 +475,7 @@ impl View {
         }
     }
 
-    /// Takes over a key of another view.
+    /// Loads a key from another view, without the hash fields that this other view hides.
     fn take_key(&mut self, from: &Self, key: &Bytes) {
         if let Some(record) = from.keyspace.get(key).filter(|record| from.shows(record)) {
             self.keyspace.take_over(record, &from.keyspace);
@@ -467,6 +492,7 @@ impl View {
         operation: &Operation,
     ) -> (std::result::Result<Outcome, Rejection>, bool) {
         for key in operation.keys() {
+            // Remove an expired key first, so that its removal does not count as a change.
             let found = self.keyspace.get(key);
             if found.is_some_and(|found| !is_live(found, self.clock)) {
                 self.change(Shared::No, |change| change.current(key));
@@ -478,7 +504,8 @@ impl View {
         }
     }
 
-    /// Runs the overwrite of a large string, which only the first one copies. Returns the length.
+    /// Overwrites a part of a large string in place, so that only the first overwrite copies the
+    /// string. Returns the new length; `None` if the operation must take the usual path.
     fn overwrite_in_place(&mut self, operation: &Operation) -> Option<usize> {
         let Operation::Overwrite { key, at, part } = operation else { return None };
         let found = self.keyspace.get(key).filter(|found| found.value_type() == ValueType::String);
@@ -492,7 +519,7 @@ impl View {
         Some(length.max(at + part.len()))
     }
 
-    /// Changes the copy as a command changes the state. Also returns whether anything changed.
+    /// Runs the code of apply on this view. Also returns whether anything changed.
     pub(super) fn change<T>(
         &mut self,
         shared: Shared,
@@ -521,7 +548,7 @@ impl View {
             is_trial: false,
             answer_limit: usize::MAX,
         });
-        // A deletion also ends the right to fill a missing key.
+        // A deletion also ends the fill lease of a missing key.
         (done, history.len() > 0 || claims.bytes() != claimed)
     }
 }

@@ -1,4 +1,9 @@
-//! The partitions of a spread keyspace: sets of them, and which ones a request needs.
+//! The partitions of a spread keyspace: sets of them, and the partitions and hash slots that an
+//! operation or a watch needs.
+//!
+//! As in Redis Cluster, each key has a hash slot. A *partition* is a range of consecutive slots,
+//! and moves between shards as a whole. The *slot rule* says that all keys of an atomic request or
+//! of a watch must have one slot.
 
 use std::{
     fmt,
@@ -20,17 +25,17 @@ pub const MAX_SPREAD: usize = 4;
 /// The feature level that has spread keyspaces.
 pub const SPREAD_LEVEL: u32 = 4;
 
-/// Some partitions.
+/// A set of partitions, with one bit for each.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct PartitionSet([u64; 4]);
 
 impl PartitionSet {
-    /// None.
+    /// The empty set.
     pub const EMPTY: Self = Self([0; 4]);
-    /// All of them.
+    /// The set of all partitions.
     pub const ALL: Self = Self([u64::MAX; 4]);
 
-    /// Only this one.
+    /// The set with only this partition.
     pub fn of(partition: u8) -> Self {
         let mut words = [0; 4];
         words[usize::from(partition / 64)] = 1 << (partition % 64);
@@ -42,33 +47,34 @@ impl PartitionSet {
         Self::of(partition(key))
     }
 
-    /// Those that can have keys with this prefix.
+    /// The partitions that can have keys with this prefix: one if it has a whole hash tag, else
+    /// all.
     pub fn of_prefix(prefix: &[u8]) -> Self {
         slot_of_prefix(prefix).map_or(Self::ALL, |slot| Self::of(partition_of_slot(slot)))
     }
 
-    /// Whether it has this one.
+    /// Whether the set has this partition.
     pub fn has(&self, partition: u8) -> bool {
         self.0[usize::from(partition / 64)] >> (partition % 64) & 1 == 1
     }
 
-    /// Whether it has none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         *self == Self::EMPTY
     }
 
-    /// How many it has.
+    /// The number of partitions in the set.
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// The lowest one.
+    /// The lowest partition.
     pub fn first(&self) -> Option<u8> {
         let word = self.0.iter().position(|word| *word != 0)?;
         Some((word * 64) as u8 + self.0[word].trailing_zeros() as u8)
     }
 
-    /// All, in ascending order.
+    /// The partitions, in ascending order.
     pub fn iter(mut self) -> impl Iterator<Item = u8> + Clone {
         std::iter::from_fn(move || self.first().inspect(|first| self -= Self::of(*first)))
     }
@@ -177,7 +183,7 @@ impl FromStr for PartitionSet {
 /// The slot of all these keys; `None` if there are none.
 ///
 /// # Errors
-/// `CrossSlot`, with two of them.
+/// `CrossSlot`, which names two keys with different slots.
 pub fn common_slot<'a>(keys: impl IntoIterator<Item = &'a [u8]>) -> Result<Option<u16>, Rejection> {
     let mut keys = keys.into_iter();
     let Some(first) = keys.next() else { return Ok(None) };
@@ -226,7 +232,7 @@ impl Operation {
     /// The slot of all keys that it names; `None` if there are none.
     ///
     /// # Errors
-    /// `CrossSlot`, with two of them.
+    /// `CrossSlot`, which names two keys with different slots.
     pub fn slot(&self) -> Result<Option<u16>, Rejection> {
         let (mut first, mut found) = (None, Ok(None));
         self.touches(&mut |touched| {
@@ -250,14 +256,16 @@ impl Operation {
 impl WatchedRange {
     /// The slot of all keys that the range can have, if it is one key or has a whole hash tag.
     pub fn slot(&self) -> Option<u16> {
+        // The range of a single key ends at that key followed by a zero byte.
         let is_key = self.end.strip_suffix(&[0]) == Some(&self.start);
         if is_key { Some(slot(&self.start)) } else { slot_of_prefix(&self.prefix) }
     }
 
-    /// Checks that a watch with `all` ranges may have this one if its keyspace is spread.
+    /// Checks the slot rule for this range of a spread keyspace. `all` are the ranges of its watch.
     ///
     /// # Errors
-    /// `CrossSlot`, unless all are in one slot of that keyspace, or it names its partitions.
+    /// `CrossSlot`, unless all ranges are in one slot of that keyspace, or this range names its
+    /// partitions.
     pub fn check_slot_rule(&self, all: &[Self]) -> Result<(), Rejection> {
         let slot = self.slot();
         if self.partitions.is_some() {

@@ -21,7 +21,7 @@
 //! 2. `due` holds each session once, at its deadline.
 //! 3. Each outcome's sequence is at or above its session's floor.
 //!
-//! The sessions are split into shards that are copied on write, so a freeze copies a few dozen
+//! The sessions are split into buckets that are copied on write, so a snapshot copies a few dozen
 //! pointers.
 
 use std::{
@@ -37,8 +37,9 @@ use crate::{
     time::UnixMillis,
 };
 
+/// The number of buckets.
 const SHARDS: u64 = 64;
-/// So many closed sessions are remembered, so that no late message brings one back.
+/// The number of closed sessions that are remembered, so that no late message reopens one.
 pub(super) const MAX_CLOSED: usize = 4096;
 /// The deadline moves only if it changes by more than this fraction of the idle time (1/16). So
 /// most writes leave the index of deadlines alone.
@@ -49,8 +50,10 @@ const COARSE: i64 = 16;
 const SESSION_BYTES: u64 = 448;
 const OUTCOME_BYTES: u64 = 96;
 
+/// One client's session.
 #[derive(Debug, Clone)]
 pub(super) struct Session {
+    /// The session expires after this time without use.
     pub(super) idle_ms: u64,
     pub(super) deadline: UnixMillis,
     /// Sequences below it are acknowledged, and their outcomes are forgotten.
@@ -59,12 +62,16 @@ pub(super) struct Session {
     pub(super) outcomes: BTreeMap<u64, Box<[u8]>>,
 }
 
+/// The session table. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone)]
 pub(super) struct Sessions {
+    /// The sessions by id, in buckets.
     shards: Vec<Arc<BTreeMap<u64, Arc<Session>>>>,
+    /// The deadline and the id of each session.
     due: Arc<BTreeSet<(UnixMillis, u64)>>,
     bytes: u64,
-    /// Derived: whether shard 0 decides when the sessions end.
+    /// Whether this shard is not shard 0, so that no session expires here. Derived from the table
+    /// of shards.
     follows: bool,
     /// The last sessions that shard 0 has closed, the oldest first.
     pub(super) closed: Arc<VecDeque<u64>>,
@@ -92,6 +99,7 @@ impl Sessions {
         self.bytes
     }
 
+    /// All sessions, by ascending id.
     pub(super) fn all(&self) -> Vec<(u64, Arc<Session>)> {
         let mut all: Vec<_> = self
             .shards
@@ -162,6 +170,7 @@ impl Sessions {
         follows
     }
 
+    /// The most outcomes that any session has.
     pub(super) fn outcomes_of_largest(&self) -> usize {
         self.shards
             .iter()
@@ -171,6 +180,7 @@ impl Sessions {
             .unwrap_or(0)
     }
 
+    /// Removes a session. Returns whether it existed.
     pub(super) fn close(&mut self, id: u64) -> bool {
         let Some(session) = self.shard(id).remove(&id) else { return false };
         self.bytes -= bytes_of(&session);
@@ -178,6 +188,7 @@ impl Sessions {
         true
     }
 
+    /// Whether a session has expired, and waits for its removal.
     pub(super) fn is_due(&self, clock: UnixMillis) -> bool {
         !self.follows && self.due.first().is_some_and(|(deadline, _)| *deadline <= clock)
     }
@@ -235,6 +246,7 @@ impl Sessions {
         known
     }
 
+    /// Stores the encoded outcome of a command that [`Self::look_up`] has found to be new.
     pub(super) fn keep(&mut self, id: SessionId, outcome: &[u8]) {
         self.bytes += counted(outcome);
         let session =
@@ -246,6 +258,7 @@ impl Sessions {
         Arc::make_mut(&mut self.shards[(id % SHARDS) as usize])
     }
 
+    /// The first broken invariant.
     pub(super) fn violation(&self) -> Option<&'static str> {
         let all = self.all();
         if all.iter().map(|(_, one)| bytes_of(one)).sum::<u64>() != self.bytes {
@@ -272,7 +285,7 @@ impl Session {
     }
 }
 
-/// What several shards need.
+/// The methods for an installation with several shards.
 impl Sessions {
     pub(super) fn follow_first_shard(&mut self, follows: bool) {
         self.follows = follows;
@@ -307,7 +320,8 @@ impl Sessions {
         closed.push_back(id);
     }
 
-    /// Keeps a session that has not expired for at least this time, up to its idle time.
+    /// On shard 0, extends a live session that another shard uses: it lasts at least `left_ms` from
+    /// now, but at most its idle time.
     pub(super) fn prolong(&mut self, id: u64, left_ms: u64, clock: UnixMillis) {
         let Some(session) = self.shard(id).get_mut(&id) else { return };
         let before = session.deadline;
@@ -320,8 +334,8 @@ impl Sessions {
         }
     }
 
-    /// Takes over a session with a keyspace that moves here. Without room for it, the session ends
-    /// here, because a later adoption would lack its outcomes.
+    /// Adopts a session that arrives with a moving keyspace. If the table is full, the session is
+    /// closed here for good, because a later adoption would lack its outcomes.
     pub(super) fn merge(&mut self, id: u64, idle_ms: u64, floor: u64, clock: UnixMillis) {
         if let Err(Rejection::TooMany { .. }) = self.adopt(id, idle_ms, clock, u64::MAX) {
             self.forget(id);
@@ -332,7 +346,8 @@ impl Sessions {
         }
     }
 
-    /// Takes over an outcome. If the session has too many then, the oldest counts as acknowledged.
+    /// Stores an outcome that arrives with a moving keyspace. If the session then has too many, the
+    /// oldest counts as acknowledged.
     pub(super) fn merge_outcome(&mut self, id: u64, sequence: u64, outcome: &[u8]) {
         let is_new = |one: &&mut Arc<Session>| {
             sequence >= one.floor && !one.outcomes.contains_key(&sequence)

@@ -1,4 +1,4 @@
-//! How many bytes the values of outcomes have.
+//! The sizes of the stored values in an outcome, for the limits of replies and of memory.
 
 use super::{CollectionResult, Fields, Outcome, ValueType, Versioned, value_limit::one_large};
 use crate::error::Rejection;
@@ -35,6 +35,8 @@ impl Outcome {
         }
     }
 
+    /// Adds up `bytes` of each value and `of_elements` of each result with elements, also within
+    /// batches and transactions.
     fn sum(
         &self,
         bytes: fn(&Versioned) -> usize,

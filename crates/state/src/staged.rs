@@ -1,8 +1,8 @@
 //! The operations of transactions that are too large for one log entry, below feature level 5.
 //!
-//! They arrive in several entries ([`Operation::Stage`](super::Operation::Stage)), and change
-//! nothing yet. The last entry has the conditions of the transaction, and then all of them take
-//! effect at once. If it never comes, they end after a while.
+//! The operations arrive in several entries ([`Operation::Stage`](super::Operation::Stage)), and
+//! change nothing yet. The last entry has the conditions of the transaction, and then all
+//! operations take effect at once. If that entry never comes, the operations time out.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,18 +10,19 @@ use bytes::Bytes;
 
 use crate::{error::Rejection, time::UnixMillis};
 
-/// For so long they wait for the next entry, in milliseconds. This is replicated state.
+/// How long staged operations wait for their next entry. All nodes must use the same value.
 const PATIENCE_MS: i64 = 10_000;
 /// Counted bytes of an operation besides its own.
 const OPERATION_BYTES: u64 = 64;
 
-/// Staged operations by the number of their transaction. A clone is a cheap, frozen copy.
+/// Staged operations by the id of their transaction. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Staged {
     parts: BTreeMap<u64, StagedPart>,
     bytes: u64,
 }
 
+/// The encoded operations of one transaction, and the time at which they are dropped.
 #[derive(Debug, Clone, Default)]
 struct StagedPart {
     deadline: UnixMillis,
@@ -38,7 +39,8 @@ impl Staged {
         self.bytes
     }
 
-    /// Adds encoded operations to those of a transaction.
+    /// Adds encoded operations to a transaction, and renews its timeout. All staged operations
+    /// together may have `limit` bytes.
     pub(super) fn add(
         &mut self,
         id: u64,
@@ -70,19 +72,19 @@ impl Staged {
         Some(part.operations)
     }
 
-    /// Whether the patience with some of them has ended.
+    /// Whether a staged transaction has timed out.
     pub(super) fn is_due(&self, now: UnixMillis) -> bool {
         self.parts.values().any(|part| part.deadline <= now)
     }
 
-    /// Forgets those.
+    /// Drops the transactions that have timed out.
     pub(super) fn expire(&mut self, now: UnixMillis) {
         let due = self.parts.iter().filter(|(_, part)| part.deadline <= now);
         let due: Vec<u64> = due.map(|(id, _)| *id).collect();
         due.into_iter().for_each(|id| drop(self.take(id)));
     }
 
-    /// All operations with the number and the deadline of their transaction.
+    /// All operations with the id and the deadline of their transaction.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, UnixMillis, &Bytes)> {
         self.parts.iter().flat_map(|(id, part)| {
             part.operations.iter().map(|operation| (*id, part.deadline, operation))

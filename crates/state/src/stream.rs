@@ -1,12 +1,14 @@
-//! The entries of streams, and how far their groups of consumers have read.
+//! The format of a stream: its entries, and its metadata with consumer groups and pending entries
+//! (PEL).
 //!
 //! To the state, a stream is a list. Each element begins with an ID, and has fields after it,
 //! packed as those of a hash ([`Fields`]). The elements are, in this order:
-//! 1. The [`StreamMetadata`]s, whose ID is 0-0. They are sorted, so each is found quickly.
+//! 1. The *marks*: one element with the ID 0-0 for each [`StreamMetadata`], sorted for searches.
 //! 2. The entries. Their IDs rise.
 //!
-//! Those who change a stream see to the order. The state does not know it, and a gRPC client can
-//! add anything. Without this order, marks and entries may not be found, and nothing else happens.
+//! The commands that change a stream keep this order. The state does not enforce it, and a gRPC
+//! client can add any element. If the order is broken, searches may miss marks and entries, but
+//! nothing else fails.
 
 use std::{cmp::Ordering, fmt, ops::Range, str::FromStr};
 
@@ -22,7 +24,7 @@ const ID_BYTES: usize = 16;
 pub struct EntryId {
     /// Usually the date when it was added, in milliseconds.
     pub ms: u64,
-    /// Tells it from others with the same time.
+    /// The sequence number among the entries with the same time.
     pub number: u64,
 }
 
@@ -47,7 +49,7 @@ impl EntryId {
         }
     }
 
-    /// The entry with this ID and these fields, of which several may have the same name.
+    /// Encodes the entry with this ID and these fields, of which several may have the same name.
     pub fn entry<'a>(self, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Bytes {
         let fields = Fields::pack(fields);
         let mut entry = BytesMut::with_capacity(ID_BYTES + fields.len());
@@ -58,16 +60,16 @@ impl EntryId {
     }
 }
 
-/// What a stream remembers besides its entries.
+/// One item of a stream's metadata. Its element in the list is called a *mark*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamMetadata<'a> {
     /// The ID of the last entry, which was deleted. New ones have higher IDs.
     Last(EntryId),
-    /// A group of consumers.
+    /// A consumer group.
     Group {
         /// Its name.
         group: &'a [u8],
-        /// The last entry that a consumer has got.
+        /// The ID of the last entry that was delivered to the group.
         last: EntryId,
     },
     /// A consumer.
@@ -79,7 +81,7 @@ pub enum StreamMetadata<'a> {
         /// When it last asked for entries, by the date in milliseconds.
         seen_ms: u64,
     },
-    /// An entry that a consumer has got and not confirmed.
+    /// An item of a group's pending entries list (PEL).
     Pending {
         /// Its group.
         group: &'a [u8],
@@ -88,8 +90,8 @@ pub enum StreamMetadata<'a> {
     },
 }
 
-/// The entries that a stream has no more. The mark [`StreamMetadata::Last`] also has these numbers.
-/// Earlier releases ignore and lose them.
+/// Statistics of the entries that were removed from a stream. They are further fields of the mark
+/// [`StreamMetadata::Last`], which earlier releases ignore and lose.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Removed {
     /// How many entries were deleted or trimmed.
@@ -99,12 +101,12 @@ pub struct Removed {
 }
 
 impl Removed {
-    /// Those of a stream.
+    /// The statistics of a stream.
     pub fn of(stream: &Elements) -> Self {
         stream.at(0).map(Self::in_mark).unwrap_or_default()
     }
 
-    /// Those of the stream with this first element.
+    /// The statistics in a stream's first element; zeros unless that is the mark `Last`.
     pub fn in_mark(first: &[u8]) -> Self {
         let is_last = matches!(StreamMetadata::of(first), Some(StreamMetadata::Last(_)));
         let fields = first.get(ID_BYTES..).filter(|_| is_last).unwrap_or_default();
@@ -123,20 +125,21 @@ impl Removed {
     }
 }
 
-/// An entry that a consumer has got and not confirmed.
+/// An entry that was delivered to a consumer, and is not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pending<'a> {
     /// Its ID. It may have been deleted.
     pub id: EntryId,
     /// The name of the consumer.
     pub consumer: &'a [u8],
-    /// When it got the entry, by the date in milliseconds.
+    /// When the entry was last delivered, by the date in milliseconds.
     pub delivered_ms: u64,
-    /// How often consumers have got the entry.
+    /// How often the entry was delivered.
     pub deliveries: u64,
 }
 
-/// The place of a mark among the others: its group, its kind, and its ID or name.
+/// The sort key of a mark: its group, its kind, the ID of a pending entry, and the name of a
+/// consumer. `Last` has no group, so it comes first.
 type MarkOrder<'a> = (Option<&'a [u8]>, u8, EntryId, &'a [u8]);
 
 // The kinds of marks of a group, in their order.
@@ -167,7 +170,7 @@ impl<'a> StreamMetadata<'a> {
         })
     }
 
-    /// The consumer in an element that has one. Faster than the whole mark.
+    /// The name of the consumer in a mark that has one. Faster than decoding the whole mark.
     pub fn consumer(element: &'a [u8]) -> Option<&'a [u8]> {
         find(element.get(ID_BYTES..)?, b"consumer")
     }
@@ -198,7 +201,7 @@ impl<'a> StreamMetadata<'a> {
         }
     }
 
-    /// Where it belongs among the others.
+    /// Its sort key among the marks.
     fn order(&self) -> MarkOrder<'a> {
         match *self {
             Self::Last(_) => (None, GROUP, EntryId::default(), b""),
@@ -210,12 +213,12 @@ impl<'a> StreamMetadata<'a> {
 }
 
 impl Elements {
-    /// The place of the first entry of a stream, after its marks.
+    /// The index of the first entry of a stream, after its marks.
     pub fn first_entry(&self) -> usize {
         self.partition_point(|one| EntryId::of(one) < EntryId::MIN)
     }
 
-    /// The place of a mark of a stream, or where it belongs.
+    /// The index of a mark of a stream, or where it belongs.
     ///
     /// # Errors
     /// If the stream does not have it.
@@ -225,22 +228,22 @@ impl Elements {
         if self.at(at).and_then(order_of) == order { Ok(at) } else { Err(at) }
     }
 
-    /// The places of all marks of a group.
+    /// The indexes of all marks of a group.
     pub fn marks_of(&self, group: &[u8]) -> Range<usize> {
         self.marks_between((Some(group), GROUP, EntryId::default(), b""), group, PENDING + 1)
     }
 
-    /// The places of the consumers of a group.
+    /// The indexes of the consumers of a group.
     pub fn consumers_of(&self, group: &[u8]) -> Range<usize> {
         self.marks_between((Some(group), CONSUMER, EntryId::default(), b""), group, PENDING)
     }
 
-    /// The places of the marks of pending entries of a group, from an ID on.
+    /// The indexes of the marks of pending entries of a group, from an ID on.
     pub fn pending_of(&self, group: &[u8], from: EntryId) -> Range<usize> {
         self.marks_between((Some(group), PENDING, from, b""), group, PENDING + 1)
     }
 
-    /// The places of the marks of a group up to those of a kind.
+    /// The indexes from the sort key `from` up to the group's first mark of `kind`, exclusive.
     fn marks_between(&self, from: MarkOrder<'_>, group: &[u8], kind: u8) -> Range<usize> {
         let end = (Some(group), kind, EntryId::default(), &b""[..]);
         self.place_of_mark(from)..self.place_of_mark(end)
@@ -251,8 +254,8 @@ impl Elements {
     }
 }
 
-/// The place of the mark in an element. Each step of a search needs it, so the marks that Larder
-/// has written are read only as far as necessary.
+/// The sort key of the mark in an element. Each step of a search needs it, so marks with Larder's
+/// own order of fields are decoded only as far as necessary.
 fn order_of(element: &[u8]) -> Option<MarkOrder<'_>> {
     let usual = || {
         let mut fields = Fields::new(element.strip_prefix(&[0; ID_BYTES])?);
@@ -274,7 +277,7 @@ fn order_of(element: &[u8]) -> Option<MarkOrder<'_>> {
     usual().or_else(|| StreamMetadata::of(element).map(|mark| mark.order()))
 }
 
-/// Compares the places of two marks.
+/// Compares two marks by their sort keys.
 pub fn compare_marks(one: &[u8], other: &[u8]) -> Ordering {
     order_of(one).cmp(&order_of(other))
 }

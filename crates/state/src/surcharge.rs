@@ -1,4 +1,5 @@
-//! Surcharges: the part of a keyspace's cap that pays for the allocator's rounding of its keys.
+//! Surcharges: bytes that are subtracted from a keyspace's cap (its max memory), to pay for the
+//! allocator's *rounding*: the memory that its keys take beyond their counted bytes.
 //!
 //! The rounding is an estimate that a release may change, so apply must not depend on it. The
 //! leader reads it, and proposes surcharges (`cluster::rounding`).
@@ -10,7 +11,8 @@ use super::{
 
 /// The feature level from which a keyspace may have a surcharge.
 pub(super) const SURCHARGE_LEVEL: u32 = 5;
-/// A surcharge takes at most this part of a cap, as the rounding does.
+/// A surcharge takes at most the cap divided by this, because the allocator rounds up by at most a
+/// quarter.
 const MAX_PART: u64 = 4;
 
 /// The allocator's rounding in a keyspace.
@@ -27,7 +29,7 @@ pub struct KeyspaceRounding {
 }
 
 impl Keyspace {
-    /// What the surcharge leaves of a cap.
+    /// The part of `cap` that remains for keys once the surcharge is subtracted.
     pub(super) fn after_surcharge(&self, cap: u64) -> u64 {
         cap - self.surcharge.min(cap / MAX_PART)
     }
@@ -36,8 +38,10 @@ impl Keyspace {
 impl Machine {
     /// The rounding of each keyspace. That of "default" includes the databases.
     pub fn roundings(&self) -> Vec<KeyspaceRounding> {
+        // Maps a keyspace's configured cap to its share of the cluster's max memory.
         let share = self.caps_within(self.effective_cap());
         let rounding = |(id, keyspace, counted): (u32, &Keyspace, u64)| {
+            // Keyspace 0 is "default", which shares its cap with the numbered databases.
             let databases = self.used_databases().filter(|_| id == 0);
             let allocated: u64 = databases.map(|(_, one)| one.allocated_bytes()).sum();
             let bytes = (allocated + keyspace.allocated_bytes()).saturating_sub(counted);

@@ -1,14 +1,15 @@
-//! What an operation reads and writes, so that a caller's rights can be checked.
+//! The keys that an operation reads and writes. The caller's permissions are checked against them,
+//! and they determine the operation's partitions.
 
 use super::partitions::{slot, slot_of_prefix};
 
-/// A right to data. Writing includes reading, because nearly every write returns something of what
-/// was there.
+/// A permission on data. Writing includes reading, because nearly every write returns something
+/// about the previous value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// Read values, and whether a key exists.
     Read,
-    /// Change them, too.
+    /// Also change values.
     Write,
 }
 
@@ -29,11 +30,12 @@ pub struct Extent<'a> {
     end: End<'a>,
 }
 
+/// Where an [`Extent`] ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum End<'a> {
     /// Only the key `start`.
     Start,
-    /// All keys with the prefix `start`, or with this prefix of it.
+    /// The keys from `start` on that have this prefix.
     Prefix(&'a [u8]),
     /// Keys below this one.
     Before(&'a [u8]),
@@ -55,7 +57,7 @@ impl<'a> Extent<'a> {
         let end = if end.is_empty() { End::Prefix(prefix) } else { End::Before(end) };
         match prefix.is_empty() {
             true => Self { start, end },
-            // The prefix is the narrower bound, or as narrow.
+            // The whole prefix stands for the range, which lies within it.
             false => Self::prefix(prefix),
         }
     }
@@ -99,21 +101,22 @@ fn after(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(key)
 }
 
-/// What an operation needs a right for.
+/// The data or resource for which an operation needs a permission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touched<'a> {
     /// Data of the command's keyspace.
     Data(Extent<'a>, Right),
-    /// A key of the command's keyspace, and one that it writes in the keyspace with this id.
+    /// Two keys in different keyspaces. The operation writes the second one.
     Across {
-        /// The first key, with the right that it needs.
+        /// The key in the command's keyspace, with the permission that it needs.
         from: (&'a [u8], Right),
-        /// The other keyspace, and its key.
+        /// The id of the other keyspace, and the key there.
         to: (u32, &'a [u8]),
     },
-    /// Only what belongs to the caller.
+    /// Only state that belongs to the caller, so no permission is needed.
     Nothing,
-    /// Room in a table that all clients share, for later writes. Needs a right to write anything.
+    /// Capacity that all clients share for later writes: sessions, staged transactions, and pieces
+    /// of large commands. The caller must be allowed to write at least some key.
     SharedRoom,
     /// More than one caller's data: limits, keyspaces, the cluster.
     Everything,

@@ -1,8 +1,12 @@
-//! The keys and events of the changes that the history has dropped.
+//! The keys and event types, without values, of the changes that the watch history has dropped.
 //!
 //! One entry that deletes large values can push everything out of the history before any watch has
 //! read it. With the keys alone, a watch of other keys can tell that it has missed nothing, and
 //! keyspace notifications and client-side caches go on.
+//!
+//! A *floor* is a position in the order of changes, after which a record of them is complete.
+//! [`Floors`] has the floors of the history. [`TrimmedKeys`] is bounded too, so it has floors of
+//! its own.
 //!
 //! # Invariants
 //! - Apply never depends on any of this.
@@ -20,10 +24,11 @@ use super::{
     key_event::{KeyEffect, KeyEvent},
 };
 
-/// A chunk is full with so many keys, or so many bytes of them.
+/// The most keys in a chunk.
 const CHUNK_KEYS: usize = 512;
+/// The most bytes of keys in a chunk.
 const CHUNK_KEY_BYTES: usize = 16 * 1024;
-/// About 1 MiB in all.
+/// The most full chunks that are kept: about 1 MiB in all.
 const MAX_CHUNKS: usize = 32;
 
 /// From this feature level on, the [`Floors`] are replicated state.
@@ -31,7 +36,8 @@ pub(super) const FLOORS_LEVEL: u32 = 5;
 
 /// For each keyspace, the position after which the history has dropped none of its changes.
 ///
-/// The keys cannot tell that a keyspace was idle: a TTL that was set and removed leaves no trace.
+/// The stored keys cannot show that a keyspace had no changes: a TTL that was set and removed
+/// leaves no trace.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Floors {
     /// By keyspace, the last dropped change. All are after `others`.
@@ -47,6 +53,7 @@ impl Floors {
     }
 }
 
+/// Consecutive dropped changes, whose keys share one buffer.
 #[derive(Debug, Clone, Default)]
 struct Chunk {
     /// The position, the keyspace, the range in `keys`, and the effect.
@@ -55,6 +62,7 @@ struct Chunk {
 }
 
 impl Chunk {
+    /// The changes after `position`.
     fn since(&self, position: Position) -> impl DoubleEndedIterator<Item = KeyEvent<'_>> {
         let known = self.changes.partition_point(|(at, ..)| *at <= position);
         self.changes[known..].iter().map(|(at, keyspace, key, effect)| KeyEvent {
@@ -69,16 +77,18 @@ impl Chunk {
 /// The keys of the latest dropped changes, the oldest first.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrimmedKeys {
+    /// The full chunks, the oldest first. Clones of the state share them.
     full: VecDeque<Arc<Chunk>>,
+    /// The chunk that takes new changes.
     open: Chunk,
-    /// By keyspace, the last change whose key is gone too.
+    /// By keyspace, the last change whose key has been dropped from here too.
     floors: BTreeMap<u32, Position>,
     /// The floor of all other keyspaces.
     floor: Position,
 }
 
 impl TrimmedKeys {
-    /// Knows nothing about the changes up to these floors.
+    /// An empty record, which lacks the changes up to these floors.
     pub(super) fn from(floors: Floors) -> Self {
         Self { floors: floors.own, floor: floors.others, ..Self::default() }
     }
@@ -93,6 +103,8 @@ impl TrimmedKeys {
         keys.extend_from_slice(key);
     }
 
+    /// Moves the open chunk to `full`. Beyond `MAX_CHUNKS`, drops the oldest chunk and raises the
+    /// floors of its keyspaces.
     fn close_chunk(&mut self) {
         // A clone has no spare capacity.
         self.full.push_back(Arc::new(self.open.clone()));
@@ -101,10 +113,11 @@ impl TrimmedKeys {
         if self.full.len() > MAX_CHUNKS
             && let Some(oldest) = self.full.pop_front()
         {
+            // The last change of each run of changes to one keyspace.
             let lasts = oldest.changes.chunk_by(|a, b| a.1 == b.1).filter_map(<[_]>::last);
             self.floors.extend(lasts.map(|(at, keyspace, ..)| (*keyspace, *at)));
         }
-        // Most of them then belong to dropped keyspaces.
+        // Most floors then belong to dropped keyspaces. Replace them all by the highest one.
         if self.floors.len() > 2 * MAX_KEYSPACES {
             self.floor = std::mem::take(&mut self.floors).into_values().fold(self.floor, Ord::max);
         }
@@ -115,7 +128,8 @@ impl TrimmedKeys {
         self.floors.get(&keyspace).copied().unwrap_or(self.floor)
     }
 
-    /// Lets a new keyspace lack the dropped changes of another one.
+    /// Sets the floor of `to` to the last dropped change of `from`, because the recorded keys keep
+    /// the old keyspace id.
     pub(super) fn rename_keyspace(&mut self, from: u32, to: u32) {
         self.floors.insert(to, self.last_of(from));
     }

@@ -1,4 +1,5 @@
-//! How large a new value may be, and a write that has one.
+//! The value limit: the largest size of a new value. The limits on a whole write derive from it:
+//! its bytes, its number of keys, and the bytes that it may create during apply.
 //!
 //! Every node holds several copies of a write while it applies it. So the limit follows the memory
 //! of the smallest member, and is part of the replicated state. Only the node that receives a write
@@ -18,13 +19,14 @@ pub const LARGEST_VALUE_BYTES: usize = 64 * MIB;
 pub const LARGEST_ELEMENT_BYTES: usize = LARGEST_VALUE_BYTES + MAX_KEY_BYTES;
 
 const MIB: usize = 1024 * 1024;
-/// A value may take one part in this many of a node's memory limit.
+/// The value limit is a node's memory limit divided by this.
 const MEMORY_PART: u64 = 64;
-/// What a write may have besides two of the largest values.
+/// The bytes that a write may have in addition to two values of the largest size.
 const BESIDES_BYTES: usize = 64 * 1024;
-/// A transaction may write once for so many bytes of the limit, up to the second number.
+/// The bytes of the value limit that allow a transaction one write, and the most writes at any
+/// limit.
 const WRITES: (usize, usize) = (40, 400_000);
-/// It may read so many keys for each write.
+/// The keys that a transaction may read for each write that it is allowed.
 const READS_PER_WRITE: usize = 4;
 
 /// The most bytes of a new value.
@@ -43,12 +45,12 @@ impl ValueLimit {
     /// The limit of the largest nodes.
     pub const MOST: Self = Self(LARGEST_VALUE_BYTES);
 
-    /// The nearest limit to so many bytes.
+    /// The valid limit that is nearest to `bytes`.
     pub fn new(bytes: u64) -> Self {
         Self(bytes.clamp(MAX_VALUE_BYTES as u64, LARGEST_VALUE_BYTES as u64) as usize)
     }
 
-    /// The limit for a node with this memory limit; 0 means none.
+    /// The value limit for a node with a memory limit of `bytes`. 0 means no memory limit.
     pub fn of_memory(bytes: u64) -> Self {
         if bytes == 0 { Self::MOST } else { Self::new(bytes / MEMORY_PART) }
     }
@@ -69,7 +71,7 @@ impl ValueLimit {
         if self.0 > MAX_VALUE_BYTES && bytes > MAX_BATCH_BYTES { bytes } else { MAX_BATCH_BYTES }
     }
 
-    /// The same for an optimistic transaction.
+    /// The most bytes of keys and values in an optimistic transaction.
     pub fn txn_bytes(self) -> usize {
         if self.allows_large() { self.write_bytes() } else { MAX_STAGED_BYTES }
     }
@@ -95,16 +97,18 @@ impl ValueLimit {
         READS_PER_WRITE * self.txn_writes()
     }
 
-    /// The most bytes of a message between nodes that has the largest command.
+    /// The most bytes of a message between nodes: the largest write, a hash for each key that it
+    /// reads, and 32 bytes of overhead for each key that it writes.
     pub fn message_bytes(self) -> usize {
         self.write_bytes() + self.txn_reads() * size_of::<u64>() + self.txn_writes() * 32
     }
 
-    /// Checks the longest values of a write.
+    /// Checks the longest string and the longest element of a write.
     ///
     /// # Errors
-    /// `Invalid`, with the memory that would do.
+    /// `Invalid`, which names the memory limit that would allow the value, if any does.
     pub fn check(self, Longest { value, element }: Longest) -> Result<()> {
+        // An element includes the name of its field, or the id of its stream entry.
         let for_name = if self.allows_large() { MAX_KEY_BYTES } else { 0 };
         if value > self.0 {
             Err(self.exceeded_by("the value", value))
@@ -138,19 +142,19 @@ impl ValueLimit {
 /// The bytes of the longest string and of the longest element in a write.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Longest {
-    /// Of a string.
+    /// The bytes of the longest string.
     pub value: usize,
-    /// Of an element, or of a field with its name.
+    /// The bytes of the longest element, or of the longest field with its name.
     pub element: usize,
 }
 
 impl Longest {
-    /// Of a string.
+    /// For a write of one string.
     pub fn value(value: usize) -> Self {
         Self { value, element: 0 }
     }
 
-    /// Of an element.
+    /// For a write of one element.
     pub fn element(element: usize) -> Self {
         Self { value: 0, element }
     }
@@ -163,14 +167,14 @@ impl Longest {
         })
     }
 
-    /// Whether one of them needs [`LARGE_VALUES_LEVEL`].
+    /// Whether the string or the element needs [`LARGE_VALUES_LEVEL`].
     pub fn is_large(self) -> bool {
         self.value.max(self.element) > MAX_VALUE_BYTES
     }
 }
 
-/// The bytes of the largest of some stored values, if it is a large one. An answer has room for one
-/// such value besides its limit. No state below [`LARGE_VALUES_LEVEL`] has any.
+/// The greatest of `lengths` if it is that of a large value, otherwise 0. A reply may exceed its
+/// size limit by one large value. No state below [`LARGE_VALUES_LEVEL`] has one.
 pub(super) fn one_large(lengths: impl Iterator<Item = usize>) -> usize {
     lengths.filter(|bytes| *bytes > ONE_ELEMENT_BYTES).max().unwrap_or(0)
 }

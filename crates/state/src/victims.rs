@@ -1,7 +1,10 @@
-//! Which keys must go before the state accepts a large transaction, below feature level 6.
+//! Chooses the keys to delete so that a large transaction fits its keyspace's max memory. Only
+//! needed below feature level 6.
 //!
-//! Eviction gives up after it has met too many keys of the transaction itself. That can happen only
-//! if the transaction writes more than [`SURELY_SPARED`] keys.
+//! Eviction skips the keys that the transaction writes, and may give up after [`SURELY_SPARED`] of
+//! them. The state then rejects the transaction, although other keys could be evicted. So the node
+//! first runs the transaction on a view, evicts there, and deletes these *victims* with separate
+//! commands.
 
 use bytes::Bytes;
 
@@ -12,8 +15,8 @@ use super::{
 use crate::error::Rejection;
 
 impl View {
-    /// The keys that must be deleted before this transaction, as conditions that they are
-    /// unchanged. Empty if the transaction needs no help, or nothing helps.
+    /// The keys that must be deleted before `txn`, each as a condition that the key is unchanged.
+    /// Empty if `txn` fits without deletions, or if deletions would not make it succeed.
     pub fn victims_of(mut self, txn: &Txn) -> Vec<Compare> {
         let Some(cap) = self.keyspace.effective_cap else { return Vec::new() };
         let (writes, before) = (txn.then.len().max(txn.otherwise.len()), self.keyspace.bytes());
@@ -22,6 +25,7 @@ impl View {
         if writes <= SURELY_SPARED || before + most_added <= cap {
             return Vec::new();
         }
+        // Applies the transaction to this view, which is a private copy.
         let run = |view: &mut Self| view.change(Shared::No, |change| change.transact(txn)).0;
         if !matches!(run(&mut self), Err(Rejection::NoRoom { .. })) {
             return Vec::new();
@@ -31,12 +35,14 @@ impl View {
         if run(&mut self).is_err() {
             return Vec::new();
         }
+        // A keyspace that was already above its cap only must not grow.
         let most = cap.max(before);
         let Self { keyspace, revision, .. } = &mut self;
         let mut victims = Vec::new();
         while keyspace.bytes() > most {
             // Each try continues where the last one gave up.
             let mut tries = 0..writes / SURELY_SPARED + 2;
+            // The keys that the transaction wrote have the newest revision, and are spared.
             let victim = tries.find_map(|_| keyspace.victim(|one| one.version() == *revision));
             let Some(victim) = victim else { return Vec::new() };
             keyspace.evict(&victim);

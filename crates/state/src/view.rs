@@ -1,4 +1,9 @@
 //! A frozen view of a keyspace, for reads that take longer than a lock may be held.
+//!
+//! A view lists its keys in key order ([`View::range`]), or by cursor as `SCAN` does
+//! ([`View::after`]). Cursors follow each key's *order*: a number that rises as keys are added to a
+//! partition. A spread keyspace is *divided* into one set of trees for each partition; keys that
+//! this has not reached yet are *undivided*, like all keys of other keyspaces.
 
 use std::{borrow::Cow, ops::Bound};
 
@@ -14,10 +19,12 @@ use crate::time::UnixMillis;
 /// memory: drop them early.
 #[derive(Debug, Clone)]
 pub struct View {
+    /// The keyspace's id.
     pub(super) id: u32,
     pub(super) keyspace: Keyspace,
-    /// Set if the keyspace is spread.
+    /// `None` unless the keyspace is spread. Otherwise the value of `has_slot_rule`.
     pub(super) slot_rule: Option<bool>,
+    /// The lock leases and the fill leases.
     pub(super) claims: Leases,
     pub(super) feature_level: u32,
     pub(super) value_limit: super::ValueLimit,
@@ -26,7 +33,8 @@ pub struct View {
     pub(super) clock: UnixMillis,
     /// The time from which a transaction counts TTLs.
     pub(super) ttl_clock: UnixMillis,
-    /// Whether the clock is ahead of the state, which has not removed the expired fields.
+    /// Whether `clock` is ahead of the state's clock, so that the view itself must hide the hash
+    /// fields that have expired in between.
     pub(super) hides_fields: bool,
 }
 
@@ -54,12 +62,12 @@ impl View {
         Self { keyspace: self.keyspace.beside(), claims, ..*self }
     }
 
-    /// The partitions that it has; `None` unless the keyspace is spread.
+    /// The partitions in the view; `None` unless the keyspace is spread.
     pub fn partitions(&self) -> Option<PartitionSet> {
         self.slot_rule.map(|_| self.keyspace.scope())
     }
 
-    /// Whether what must be atomic needs keys of one slot.
+    /// Whether an atomic request needs all its keys in one hash slot, as in Redis Cluster.
     pub fn has_slot_rule(&self) -> bool {
         self.slot_rule == Some(true)
     }
@@ -88,8 +96,8 @@ impl View {
         Self { clock, ttl_clock: clock, ..self }
     }
 
-    /// The same keys, for a transaction that counts TTLs from `now`. No key expires by that time:
-    /// other reads would still find it.
+    /// The same keys, for a transaction that counts TTLs from `now`. The view does not hide keys
+    /// that expire by then, because other reads would still find them.
     #[must_use]
     pub fn counting_ttls_from(self, now: UnixMillis) -> Self {
         Self { ttl_clock: now.max(self.clock), ..self }
@@ -107,14 +115,14 @@ impl View {
 
     /// Any key, each with the same probability. `random` returns a number below its argument.
     pub fn any(&self, mut random: impl FnMut(usize) -> usize) -> Option<ViewEntry<'_>> {
-        /// Few keys have expired and are still there.
+        /// How often to draw a key before taking the first one. Few draws find an expired key.
         const TRIES: usize = 1000;
         let any = (0..TRIES)
             .find_map(|_| self.keyspace.any(&mut random).filter(|record| self.shows(record)));
         any.map(ViewEntry).or_else(|| self.range(Range::default()).next())
     }
 
-    /// What a key counts towards the max memory.
+    /// The bytes that a key counts towards the max memory.
     pub fn bytes_of(&self, entry: &ViewEntry<'_>) -> u64 {
         self.keyspace.bytes_of(entry.0)
     }
@@ -150,6 +158,7 @@ impl View {
         &'a self,
         range: Range<'_>,
     ) -> impl DoubleEndedIterator<Item = ViewEntry<'a>> + use<'a> {
+        // Narrow both bounds to the keys with the prefix.
         let Range { prefix, mut start, mut end } = range;
         if matches!(start, Bound::Unbounded)
             || matches!(start, Bound::Included(key) | Bound::Excluded(key) if key < prefix)
@@ -170,12 +179,13 @@ impl View {
         found.into_iter().flatten().filter(|record| self.shows(record)).map(ViewEntry)
     }
 
-    /// The keys after a cursor, each with the cursor after it. Those that have been in their
-    /// partition for the longest time come last there. That order is the same on every node and
-    /// shard, so a scan finds each key that was there all the time: exactly once, unless the
+    /// The keys after `cursor`, each with the cursor that continues after it: the undivided keys,
+    /// then each partition, from the newest key to the oldest. That sequence is the same on every
+    /// node and shard. So a scan finds each key that exists throughout it: exactly once, unless the
     /// keyspace was being divided.
     pub fn after(&self, cursor: ScanCursor) -> impl Iterator<Item = (ViewEntry<'_>, ScanCursor)> {
         let (from, order) = cursor.position();
+        // A place is a partition, or `None` for the undivided keys.
         let places = self.keyspace.places(self.keyspace.scope()).filter(move |one| *one >= from);
         places.flat_map(move |place| {
             let before = if place == from && order > 0 { order } else { u64::MAX };
@@ -187,12 +197,13 @@ impl View {
 
 /// The position of a scan that goes by the age of keys. 0 is its beginning.
 ///
-/// Among undivided keys it is an order. In a partition it is 2^52 + 256 × order + partition, which
-/// JavaScript can hold.
+/// Among undivided keys it is the order of the last key returned. In a partition it is 2^52 + 256 ×
+/// order + partition, which a JavaScript number can hold. Order 0 is the partition's beginning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ScanCursor(pub u64);
 
 impl ScanCursor {
+    /// The bit that marks a cursor within a partition.
     const IN_PARTITION: u64 = 1 << 52;
 
     /// The beginning of a partition.
@@ -210,7 +221,9 @@ impl ScanCursor {
         self.position().1 == 0
     }
 
-    /// No key is older than that with the order 0, so the next place follows it.
+    /// The cursor after the key with this order, in a partition or (`None`) among the undivided
+    /// keys. Order 0 is the oldest possible key, so the next partition follows; after the last
+    /// partition, cursor 0 ends the scan.
     fn after(place: Option<u8>, order: u64) -> Self {
         match (place, order) {
             (None, 0) => Self::at(0),
@@ -221,6 +234,7 @@ impl ScanCursor {
         }
     }
 
+    /// The partition (`None` for the undivided keys), and the order.
     fn position(self) -> (Option<u8>, u64) {
         match self.0 >> 52 {
             1 => (Some(self.0 as u8), (self.0 - Self::IN_PARTITION) >> 8),
@@ -274,7 +288,7 @@ impl<'a> ViewEntry<'a> {
         self.0.key()
     }
 
-    /// The key's place among all keys of its partition, by the time when it was added.
+    /// The key's order: keys that were added to its partition later have a higher one.
     pub fn order(&self) -> u64 {
         self.0.order()
     }

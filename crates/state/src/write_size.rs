@@ -1,8 +1,11 @@
-//! How large a write may be.
+//! Validates the size of a write: its bytes, and its number of keys or elements.
 //!
-//! From feature level 6, any write may have the bytes and the count of the cluster's
-//! [`ValueLimit`], whatever its form: [`Command::validate_write`]. A write of the *usual* size is
-//! valid in every cluster and release, so most writes need no look at the state.
+//! A write of the *usual* size is within the fixed limits that every cluster and release accepts.
+//! So most writes are validated without a look at the state ([`Command::validate`]). Other writes
+//! are checked against the cluster's [`ValueLimit`]:
+//! - Below feature level 6, only large values and large transactions may exceed the usual size
+//!   ([`Command::validate_within`]).
+//! - From level 6, any write may use the whole limit ([`Command::validate_write`]).
 
 use super::{
     Command, Elements, Longest, MAX_EDIT_ELEMENTS, MAX_HASH_FIELDS, MAX_TXN_OPERATIONS, Operation,
@@ -24,7 +27,8 @@ impl Command {
         self.operation.check_usual_size()
     }
 
-    /// Whether only some clusters take it, although [`Self::validate`] does.
+    /// Whether the command is a large transaction or has a large value. It may then pass
+    /// [`Self::validate`], and still exceed a cluster's limit.
     pub fn depends_on_value_limit(&self) -> bool {
         matches!(&self.operation, Operation::Txn(txn) if txn.is_large())
             || self.operation.longest().is_large()
@@ -41,7 +45,7 @@ impl Command {
         self.validate()
     }
 
-    /// The same from feature level 6.
+    /// Checks the command for a cluster with this limit, from feature level 6.
     ///
     /// # Errors
     /// [`Error::Invalid`].
@@ -66,13 +70,14 @@ impl Command {
 }
 
 impl Operation {
-    /// Checks the counts and the bytes that every release takes.
+    /// Checks the operation and its nested operations against the usual counts and bytes.
     ///
     /// # Errors
     /// [`Error::Invalid`].
     pub fn check_usual_size(&self) -> Result<()> {
         self.try_each_part(&|part| {
             let (what, bytes) = match part {
+                // `Command::check_bytes` checks it against the cluster's limit.
                 Self::Txn(txn) if txn.is_large() => return Ok(()),
                 Self::Txn(txn) if txn.then.len() > MAX_TXN_OPERATIONS => {
                     return Err(Error::Invalid(format!(
@@ -94,6 +99,7 @@ impl Operation {
                 }
                 _ => return Ok(()),
             };
+            // Only a write above the usual bytes needs the search for its longest value.
             check_payload(what, bytes, ValueLimit::LEAST.write_bytes())
                 .or_else(|_| validate_payload(what, bytes, part.longest()))
         })
@@ -111,7 +117,7 @@ impl Operation {
         }
     }
 
-    /// Checks the operations in this one, and then itself.
+    /// Calls `check` on each operation of a batch or write of a transaction, and then on `self`.
     fn try_each_part(&self, check: &impl Fn(&Self) -> Result<()>) -> Result<()> {
         match self {
             Self::Batch(all) => all.iter().try_for_each(|part| part.try_each_part(check))?,
@@ -137,7 +143,8 @@ fn check_count(what: &str, count: usize, most: usize) -> Result<()> {
     )))
 }
 
-/// Checks the usual bytes of keys and values. With a large value, there may be more.
+/// Checks the bytes of keys and values against the usual limit or, if the write has a large value,
+/// against the highest limit of any cluster.
 pub(super) fn validate_payload(what: &str, bytes: usize, longest: Longest) -> Result<()> {
     let limit = if longest.is_large() { ValueLimit::MOST } else { ValueLimit::LEAST };
     check_payload(what, bytes, limit.write_bytes())

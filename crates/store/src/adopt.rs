@@ -119,6 +119,7 @@ fn make_log(dir: &Path, identity: &Identity, cluster: ClusterId) -> Result<(), S
     Format { stage: Stage::Creating, incarnation }.write(dir)?;
     let (log, _) =
         Log::open(LogOptions { group: file.meta().group, ..LogOptions::new(dir, incarnation) })?;
+    // Purging up to the snapshot makes the empty log continue after it.
     let (purged, voted) = (mpsc::channel(), mpsc::channel());
     log.purge(last, Box::new(move |result| drop(purged.0.send(result))));
     log.save_vote(vote, Box::new(move |result| drop(voted.0.send(result))));

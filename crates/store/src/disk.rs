@@ -5,9 +5,12 @@
 //! the filesystem has room.
 //!
 //! A write that fails with "no space left" would stop the node. So [`SpaceWatch`] checks the free
-//! space several times a second. Below the watermark the node refuses writes with a typed error,
-//! but still serves reads, votes and applies entries. Writes resume once the free space is slightly
-//! above the watermark.
+//! space several times a second, and compares it with a threshold, the *watermark*:
+//!
+//! - Below the watermark, the node refuses writes, but still serves reads, votes and applies
+//!   entries. Writes resume at 9/8 of the watermark.
+//! - From twice the watermark on, the space is *ample*: optional files, such as further spare
+//!   segments, may use it.
 //!
 //! Only a snapshot turns deleted data into free space. So the space for the next snapshot never
 //! counts as free, and writes stop while a snapshot still fits.
@@ -58,7 +61,7 @@ impl DiskLimit {
         }
     }
 
-    /// Returns the free bytes for [`SpaceWatch`].
+    /// A probe for [`SpaceWatch`] that applies this limit.
     pub fn probe(self) -> SpaceProbe {
         Arc::new(move |dir| self.free_bytes(dir))
     }
@@ -121,15 +124,17 @@ pub struct SpaceWatch {
     dir: PathBuf,
     policy: SpacePolicy,
     probe: SpaceProbe,
+    /// Whether the last check found enough space for writes.
     ok: AtomicBool,
+    /// Whether the last check found ample space.
     ample: AtomicBool,
     /// The expected size of the snapshot that is being written, in bytes; 0 for none.
     expected: AtomicU64,
     /// The size that a snapshot of the present state would have.
     next_snapshot: AtomicU64,
-    /// The free bytes at the last check, without those that the snapshot in progress will take.
+    /// The free bytes at the last check, minus `pending`.
     unclaimed: AtomicU64,
-    /// The same, without those of the next snapshot.
+    /// The free bytes at the last check, minus `reserved`.
     free: AtomicU64,
 }
 
@@ -171,29 +176,32 @@ impl SpaceWatch {
         self.next_snapshot.store(bytes, Relaxed);
     }
 
-    /// The bytes that the snapshot in progress, or else the next one, will still take.
+    /// The bytes kept for snapshots: the larger of the one in progress and the next one, minus the
+    /// bytes already written.
     fn reserved(&self) -> u64 {
         let bytes = self.expected.load(Relaxed).max(self.next_snapshot.load(Relaxed));
         bytes.saturating_sub(snapshot::unfinished_bytes(&self.dir))
     }
 
-    /// Whether the free space is above the watermark, if that of the next snapshot counts as free.
+    /// Whether the free space is above the watermark, counting the space kept for the next snapshot
+    /// as free.
     pub fn is_above_watermark(&self) -> bool {
         self.unclaimed.load(Relaxed) >= self.policy.watermark
     }
 
-    /// Whether the log may grow by entries that remove data. They may use most of the watermark.
+    /// Whether the log may grow by entries that remove data. These may use the space of the next
+    /// snapshot, and three quarters of the watermark.
     pub fn allows_removals(&self) -> bool {
         self.unclaimed.load(Relaxed) >= self.policy.watermark / 4
     }
 
-    /// The bytes that can be written without coming near the watermark, as of the last check.
+    /// The free bytes above 5/4 of the watermark, as of the last check.
     pub fn headroom(&self) -> u64 {
         self.free.load(Relaxed).saturating_sub(self.policy.watermark / 4 * 5)
     }
 
-    /// Whether a snapshot of `bytes` fits while writes are refused. It needs a smaller margin then,
-    /// and nothing else frees space.
+    /// Whether a snapshot of `bytes` fits with a smaller margin than [`Self::fits`] needs. For a
+    /// node that refuses writes, where only a snapshot can free space.
     pub fn barely_fits(&self, bytes: u64) -> bool {
         if bytes <= TINY_SNAPSHOT_BYTES {
             return free_bytes(&self.dir).is_ok_and(|free| free >= 2 * TINY_SNAPSHOT_BYTES);
@@ -201,8 +209,8 @@ impl SpaceWatch {
         self.leaves(bytes.min(self.policy.watermark / 4), bytes)
     }
 
-    /// Whether there is room for more than writes. Otherwise files that only save time must go,
-    /// before writes are refused.
+    /// Whether the last check found ample space. Otherwise optional files must be deleted, before
+    /// writes are refused.
     pub fn is_ample(&self) -> bool {
         self.ample.load(Relaxed)
     }
@@ -219,12 +227,12 @@ impl SpaceWatch {
         self.leaves(self.policy.watermark / 2, bytes)
     }
 
-    /// Whether there is room for more than writes after a snapshot of `bytes`.
+    /// Whether the space would be ample after writing a snapshot of `bytes`.
     pub fn is_ample_after(&self, bytes: u64) -> bool {
         self.leaves(2 * self.policy.watermark, bytes)
     }
 
-    /// Whether there is room for more than writes beside a file of `bytes` and the next snapshot.
+    /// Whether the space would be ample after writing both a file of `bytes` and the next snapshot.
     pub fn is_ample_beside(&self, bytes: u64) -> bool {
         self.is_ample_after(bytes.saturating_add(self.reserved().saturating_sub(self.pending())))
     }

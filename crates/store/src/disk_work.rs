@@ -1,4 +1,4 @@
-//! Disk work in progress, so that a disk that hangs shows while it does.
+//! Detects a hung disk while it hangs, by tracking the disk work in progress.
 //!
 //! A hung disk reports no error: its system calls only return late, or never. So each thread
 //! announces a piece of work before it begins, and anyone can see how long the oldest piece takes.

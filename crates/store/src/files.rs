@@ -229,7 +229,9 @@ pub(crate) struct SlotFile {
     path: PathBuf,
     magic: [u8; 8],
     format: u32,
+    /// The number of the newest record. Of two valid slots, the higher number wins.
     sequence: u64,
+    /// The slot to overwrite next: 0 or 1.
     next_slot: u64,
     syncer: Arc<dyn Syncer>,
     target: SyncTarget,
@@ -410,7 +412,8 @@ pub(crate) fn read_up_to(file: &File, buffer: &mut [u8], offset: u64) -> io::Res
     Ok(filled)
 }
 
-/// Decodes a slot, or returns `None` if it is damaged. A valid slot of a newer format is an error.
+/// Decodes a slot into its sequence number and payload, or returns `None` if it is damaged. A valid
+/// slot of a newer format is an error.
 fn decode_slot(
     path: &Path,
     bytes: &[u8],

@@ -142,7 +142,8 @@ pub(crate) fn leftover(dir: &Path) -> Result<Option<PathBuf>, StoreError> {
     }
 }
 
-/// Removes vote, mark, log, snapshots and clock, to make way for a new incarnation.
+/// Removes vote, mark, log, snapshots, a recovered state and clock, to make way for a new
+/// incarnation.
 pub(crate) fn erase(dir: &Path) -> Result<(), StoreError> {
     for path in [log(dir), snapshots(dir), recovered(dir), mark(dir), vote(dir), clock(dir)] {
         files::remove(&path)?;

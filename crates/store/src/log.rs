@@ -16,8 +16,11 @@
 //! ```
 //!
 //! Segment files hold the entries (`segment` defines the format, `segments` finds entries). A purge
-//! releases whole segments, whose files are reused (`spares`). A start reads the whole log and
-//! compares it with the mark (`recover`).
+//! releases whole segments, whose files are reused (`spares`). The *mark* is a small file that
+//! records which entries were synced. A start reads the whole log and compares it with the mark
+//! (`recover`).
+//!
+//! [`Log`] also reports the free space and the hangs of the disk, which its threads watch.
 //!
 //! # Invariants
 //!
@@ -285,6 +288,8 @@ impl Log {
         }
     }
 
+    /// Queues the operation that `make` returns, or passes the error to `done`. `make` runs while
+    /// the queue is locked, so changes reach the memory and the disk in the same order.
     fn queue(&self, done: Done, make: impl FnOnce(Done) -> Result<Op, (Done, io::Error)>) {
         let queue = &self.inner.shared.queue;
         match queue.enter() {
@@ -318,6 +323,8 @@ impl Log {
             // A concurrent truncation or purge would mix entries of two states of the log.
             let overtaken = |memory: &Memory, at| memory.epoch != epoch || memory.first > at;
             loop {
+                // The entries `at..on_disk_to` are only in the files, which are read without the
+                // lock.
                 let on_disk_to = {
                     let memory = shared.memory.lock();
                     if overtaken(&memory, at) {
@@ -406,8 +413,8 @@ impl Log {
         space.fits(bytes)
     }
 
-    /// Creates a file for about `bytes` in the data directory. No name leads to it, so it is gone
-    /// once it is closed. `None` if the disk has no ample room for it.
+    /// Creates an unlinked file for about `bytes` in the data directory, which is gone once it is
+    /// closed. `None` if the free space would no longer be ample.
     ///
     /// # Errors
     /// The file cannot be created.
@@ -422,7 +429,7 @@ impl Log {
         Ok(Some(file))
     }
 
-    /// Whether the disk has room for more than writes.
+    /// Whether the disk has space for optional files: see [`SpaceWatch::is_ample`].
     pub fn has_ample_room(&self) -> bool {
         self.inner.shared.space.is_ample()
     }

@@ -7,7 +7,7 @@ use super::{
     layout::Format,
 };
 
-/// What a data directory has.
+/// The contents of a data directory.
 pub struct ReadOnlyDir {
     /// Its member.
     pub identity: Identity,
@@ -15,7 +15,7 @@ pub struct ReadOnlyDir {
     pub snapshot: Option<SnapshotFile>,
     /// The entries after it.
     pub log: LogReader,
-    /// How the replicated clock stood to the wall clock.
+    /// The last record of the replicated clock, with the wall clock at that moment.
     pub clock: Option<ClockRecord>,
 }
 
@@ -26,6 +26,7 @@ impl ReadOnlyDir {
     /// If a file is missing or damaged, or has an unknown format.
     pub fn open(dir: &Path, group: u32) -> Result<Option<Self>, StoreError> {
         let Some(identity) = IdentityFile::read(dir)? else { return Ok(None) };
+        // Only a check: fails if this release cannot read the directory's format.
         Format::read(dir)?;
         let snapshot = Snapshots::find(dir, identity.incarnation)?;
         let last = snapshot.as_ref().and_then(|file| file.meta().last);

@@ -1,4 +1,4 @@
-//! Large files whose data reach the disk little by little.
+//! Writes large files with a sync after each part, so that they do not stall the log's syncs.
 
 use std::{
     fs::File,
@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use super::disk_work::DiskWork;
 
-/// The most bytes that the disk gets at once.
+/// The initial size of a part: the bytes between two syncs.
 const PART_BYTES: usize = 1024 * 1024;
-/// After a sync that takes longer, the parts are twice as long. Some network file systems upload
-/// the whole file at each sync.
+/// A sync that takes longer than this doubles the size of the parts. Some network file systems
+/// upload the whole file at each sync.
 const SLOW: Duration = Duration::from_secs(1);
 
 /// A file that is written from its beginning to its end, and synced after each MiB.
@@ -24,9 +24,11 @@ const SLOW: Duration = Duration::from_secs(1);
 pub struct SteadyFile {
     file: File,
     part_bytes: usize,
+    /// The bytes written since the last sync.
     unsynced: usize,
     sync: fn(&File) -> io::Result<()>,
     work: Option<DiskWork>,
+    /// Whether synced parts stay in the page cache.
     is_cached: bool,
 }
 
@@ -37,13 +39,13 @@ impl SteadyFile {
         Self { file, part_bytes, unsynced: 0, sync, work: None, is_cached: true }
     }
 
-    /// Lets Linux forget each part that is on the disk, because it will hardly be read. Otherwise
-    /// the file takes as much memory as it is long, and its removal frees all of that at once.
+    /// Drops each synced part from the page cache, for a file that is rarely read. Otherwise the
+    /// file takes as much memory as it is long, and its removal frees all of that at once.
     pub fn uncached(self) -> Self {
         Self { is_cached: false, ..self }
     }
 
-    /// Announces each piece of work.
+    /// Reports each write and sync to `work`, which detects a hung disk.
     pub fn announce_to(self, work: Option<DiskWork>) -> Self {
         Self { work, ..self }
     }

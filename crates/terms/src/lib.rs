@@ -1,5 +1,5 @@
-//! Terms of requests: conditions, policies, levels of reads, and limits. The client and the
-//! replicated state use the same ones, so this crate depends on nothing.
+//! The vocabulary of requests: conditions, eviction policies, consistency levels, and limits. The
+//! client and the replicated state share these types, so this crate depends on nothing.
 
 pub mod slots;
 
@@ -7,7 +7,7 @@ use std::{fmt, str::FromStr, time::Duration};
 
 /// The most bytes of keys and values in a batch or a transaction, unless it has a large value.
 pub const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
-/// A request with this header takes responses of any size.
+/// A client that sends this header accepts responses of any size.
 pub const LARGE_VALUES_HEADER: &str = "larder-large-values";
 /// The most outcomes kept per session, and so the most unacknowledged writes in flight.
 pub const MAX_SESSION_OUTCOMES: usize = 256;
@@ -89,7 +89,7 @@ pub enum Condition {
     IfPresent,
     /// Only if it exists at this version.
     IfVersion(u64),
-    /// Only with this right to fill the key.
+    /// Only if the caller holds the key's fill lease with this token (stampede protection).
     IfFilling(u64),
 }
 

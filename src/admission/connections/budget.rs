@@ -1,4 +1,4 @@
-//! The free memory of a node, which all its clients share.
+//! Lends the free memory of a node to its clients.
 //!
 //! Each use of memory has a small guaranteed part, so that it makes progress on a full node
 //! (`permits`). Beyond that, all uses borrow from this budget. Its size is measured, so
@@ -21,9 +21,10 @@ use parking_lot::Mutex;
 
 use super::{Connection, PortGroup};
 
+/// The memory that clients may borrow, and their loans.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// What may be lent in all. It stays 0 on a node without a memory limit.
+    /// The most bytes of all loans together. It stays 0 on a node without a memory limit.
     bytes: AtomicUsize,
     lent: Mutex<Lent>,
 }
@@ -74,7 +75,7 @@ impl Budget {
 }
 
 impl PortGroup {
-    /// Whether the budget could lend so many bytes. For what belongs to no single client.
+    /// Whether the budget could lend `bytes` more. For memory that belongs to no single client.
     pub fn can_lend(&self, bytes: usize) -> bool {
         self.0.budget.can_lend(bytes)
     }
@@ -89,8 +90,9 @@ impl PortGroup {
 }
 
 impl Connection {
-    /// Changes a loan to so many bytes. If the budget has no more, returns false, and the loan
-    /// stays as it was. A link gets none, because a recall would fail many clients.
+    /// Changes a loan to `bytes`. If the budget has no more, returns false, and the loan stays as
+    /// it was. A link from another shard gets none, because closing it to recall the loan would
+    /// fail many clients.
     pub fn resize_loan(self: &Arc<Self>, loan: &mut Option<Loan>, bytes: usize) -> bool {
         let has = Loan::bytes_of(loan);
         if bytes == 0 {

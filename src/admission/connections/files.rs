@@ -1,13 +1,13 @@
-//! The open files that the ports of a group share.
+//! Divides the process's file descriptors among the connections of its ports.
 
 use super::{Connections, PortGroup};
 
-/// For how many connections the process has files.
+/// How many connections the limit on open files allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileShare {
-    /// Those of all ports together.
+    /// The most connections of all ports together.
     pub total: usize,
-    /// Those that each port can have, whatever the others take.
+    /// The connections that each port can have, whatever the other ports take.
     pub reserved: usize,
 }
 
@@ -19,7 +19,8 @@ impl PortGroup {
 }
 
 impl Connections {
-    /// The port's own limit, or what the other ports leave.
+    /// The port's limit on connections now: its configured limit, or the files that the other ports
+    /// leave if those are fewer.
     pub(super) fn present_limit(&self) -> usize {
         let Some(&FileShare { total, reserved }) = self.group.files.get() else {
             return self.limit;
@@ -29,7 +30,7 @@ impl Connections {
         total.saturating_sub(taken).max(reserved).min(self.limit)
     }
 
-    /// The number of connections that have a place.
+    /// The number of connections that count towards the limit: neither surplus nor ending.
     pub(super) fn staying(&self) -> usize {
         self.placed(&mut self.lock())
     }

@@ -1,7 +1,8 @@
-//! The memory of client connections and their sockets, on a node with a memory limit.
+//! The memory of client connections and their sockets, on a node with a memory limit. A port is
+//! *crowded* if that memory allows it no more connections.
 //!
-//! cgroup v2 charges the queues of sockets to the process. So they are bounded here, and a full one
-//! counts as memory in use.
+//! cgroup v2 charges the queues of sockets to the process. So this module bounds the send queues,
+//! and counts a full one (a *backlog*) as memory in use.
 
 use std::{
     io,
@@ -28,7 +29,7 @@ const TLS_RECORD_BYTES: usize = 16 * 1024;
 /// A socket takes no more data while it has this much that it cannot send. Data in flight do not
 /// count, so a distant client is no slower.
 const UNSENT_BYTES: u32 = 32 * 1024;
-/// The kernel still fills its last segment.
+/// The memory of a full send queue. The kernel still fills its last segment beyond `UNSENT_BYTES`.
 const BACKLOG_BYTES: u64 = UNSENT_BYTES as u64 + 64 * 1024;
 /// Above this memory limit, the kernel and TLS size their buffers, unless a port is crowded.
 pub(super) const AMPLE_LIMIT: u64 = 4 << 30;
@@ -70,9 +71,11 @@ impl Footprint {
 }
 
 impl Connections {
-    /// Whether this port would have more connections than the node's memory allows, with so many
-    /// more. Memory must not become short if they take as much again, because those that are still
-    /// silent have allocated nothing.
+    /// Whether this port would be crowded with `more` further connections. All of these must hold:
+    /// - The connections of all ports exceed their account.
+    /// - This port's connections take at least the average memory of a port.
+    /// - Memory would be short if all connections took their footprint once more. That margin is
+    ///   for connections that are still silent, and so have allocated nothing.
     pub(super) fn is_crowded(&self, more: usize) -> bool {
         let Some(marks) = memory::watermarks().filter(|_| self.footprint.is_some()) else {
             return false;
@@ -85,6 +88,7 @@ impl Connections {
             && memory::usage().used() + all > marks.used
     }
 
+    /// The memory of `count` idle connections of this port.
     fn bytes_of(&self, count: usize) -> u64 {
         self.footprint.map_or(0, |footprint| (count * footprint.idle_bytes) as u64)
     }

@@ -1,7 +1,8 @@
-//! Connections of gRPC whose buffers have grown.
+//! Ends idle gRPC connections whose buffers have grown, when the node needs their memory.
 //!
-//! h2 never shrinks its buffers, so only the end of the connection frees them. That costs an idle
-//! client nothing: after GOAWAY, it connects again.
+//! h2 never shrinks its buffers, so only the end of the connection frees them. To *retire* a
+//! connection is to end it for that reason. That costs an idle client nothing: after GOAWAY, it
+//! connects again.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -11,9 +12,10 @@ use crate::{
     memory::{self, Level},
 };
 
-/// What large or many requests add to a connection.
+/// The bytes that large or many requests add to a connection's buffers.
 const GROWN_BYTES: u64 = 48 * 1024;
-/// A client that was active in so many looks may be sending its next call, which GOAWAY could fail.
+/// For how many looks (periodic checks, 100 ms apart) a client must have been inactive. Otherwise
+/// it may be sending its next call, which GOAWAY could fail.
 const QUIET_LOOKS: usize = 3;
 const WHY: &str = "it is idle, and the node needs the memory of its buffers";
 
@@ -25,8 +27,8 @@ fn most_kept() -> usize {
 }
 
 impl Connections {
-    /// Retires the least active of those beyond their part, unless they have calls. At the last
-    /// level, it also closes those whose clients have not reacted.
+    /// Retires the grown connections beyond `most_kept`: only idle ones, the least active first. At
+    /// `Level::Critical`, also cuts off the idle ones that were asked to end and are still open.
     pub(super) fn shed_grown(&self, level: Level) {
         if self.grown.load(Relaxed) <= most_kept() {
             return;
@@ -56,7 +58,8 @@ impl Connection {
         }
     }
 
-    /// Whether it must end without waiting for its client. Its own task asks that, because
+    /// Whether the connection must close without waiting for its client, because memory is
+    /// critical. If so, it no longer counts as grown. The connection's own task calls this, because
     /// thousands of connections can grow before any other task runs.
     pub(crate) fn must_free_buffers(&self) -> bool {
         let must = self.is_grown.load(Relaxed)
@@ -79,11 +82,14 @@ impl Connection {
         self.end(WHY);
     }
 
-    /// Whether it ends only for its buffers. A call that was already on its way may take its time.
+    /// Whether the connection ends only to free its buffers. It then gets a longer timeout, for a
+    /// call that was already on its way.
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Relaxed)
     }
 
+    /// Whether the connection has no request in progress, and nothing left to read or send. A link
+    /// from another shard is never idle.
     fn is_idle(&self) -> bool {
         !self.is_link()
             && self.requests.load(Relaxed) == 0

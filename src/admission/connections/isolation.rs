@@ -17,26 +17,33 @@ use tokio::time::{Instant, sleep};
 
 use super::{Connection, PortGroup};
 
+/// The time between two checks of the quorum. The count of these intervals is also a coarse clock,
+/// which is cheap to read for each request.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
-/// For so many intervals the node must be cut off. After a pause of its own process, it needs a
-/// moment to hear the leader.
+/// Clients are disconnected only once the node has been cut off for more intervals than this. After
+/// a pause of its own process, a node needs a moment to hear the leader.
 const CONFIRMATIONS: usize = 4;
-/// For so many intervals after a success, a client stays. Its reads must be `local`.
+/// For how many intervals a client stays after a successful request on data. On a node that is cut
+/// off, a success shows that the client's reads are `local`.
 const SERVED_INTERVALS: u64 = 20;
-/// A new client stays this long. If no node has a quorum, clients must not reconnect in a loop.
+/// How long a client stays after it first needs a quorum. If no node has a quorum, clients must not
+/// reconnect in a loop.
 const GRACE: Duration = Duration::from_secs(4);
 
-/// What a connection needs of its node.
+/// Whether a connection needs its node to have a quorum.
 #[derive(Default)]
 pub(super) struct Needs {
+    /// When the client first sent a request that needs a quorum.
     quorum_since: OnceLock<Instant>,
     reads_locally: AtomicBool,
     /// Until which interval it stays, because a request on data has succeeded.
     stays_until: AtomicU64,
+    /// Whether the connection was asked to end because the node is cut off.
     is_sent_away: AtomicBool,
 }
 
 impl Needs {
+    /// Whether the connection must end in this interval, if the node is cut off.
     fn are_unmet(&self, interval: u64) -> bool {
         self.quorum_since.get().is_some_and(|since| since.elapsed() >= GRACE)
             && !self.reads_locally.load(Relaxed)
@@ -47,6 +54,7 @@ impl Needs {
 impl PortGroup {
     /// Ends the connections that need a quorum, whenever the node `is_cut_off`.
     pub async fn disconnect_while(self, is_cut_off: impl Fn() -> bool) -> Infallible {
+        // The consecutive intervals in which the node has been cut off.
         let mut intervals = 0;
         loop {
             sleep(INTERVAL).await;

@@ -1,6 +1,7 @@
-//! Who gets a place on a port that is at its limit of connections, or of their memory.
+//! Decides which connections stay on a port that is at its limit of connections, or whose memory
+//! allows no more. A connection *has a place* if it counts towards that limit and is fully served.
 //!
-//! A new connection replaces one that loses nothing by it, or one of an address that has more.
+//! A new connection replaces an idle one, or one of an IP address that has more connections.
 //! Otherwise it is *surplus*: its requests on data are refused, but admins and probes get through.
 //!
 //! # Invariants
@@ -38,11 +39,12 @@ pub(super) struct Standing {
     beginning: OnceLock<Beginning>,
     /// The interval of the coarse clock in which its last request began or ended.
     last_used: AtomicU64,
+    /// Whether the client waits for messages, or has begun a transaction.
     is_listening: AtomicBool,
     is_surplus: AtomicBool,
 }
 
-/// What happens first to a connection.
+/// Which comes first: a connection's first request, or its loss of its place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Beginning {
     Request,
@@ -59,18 +61,21 @@ enum Loss {
     Replies,
 }
 
-/// Connections that give way. A look at all connections takes long, so it chooses several.
+/// A cache of the connections that give way next. Ranking all connections takes long, so each
+/// ranking chooses several.
 #[derive(Default)]
 pub(super) struct Chosen {
-    /// The next one is the last. With each, its last activity.
+    /// The candidates, the next one last. Each has its activity number at the time of the choice,
+    /// and is skipped if it has been active since.
     connections: Vec<(u64, Arc<Connection>)>,
+    /// When they were chosen.
     at: Option<Instant>,
 }
 
 impl Chosen {
-    /// The next connection that gives way: of the address with the most connections, the one that
-    /// loses least, and then the least active. If none of those chosen before `may_go` any more,
-    /// chooses `count` of `all`.
+    /// The next connection that gives way. Those of the address with the most connections come
+    /// first, then those with the least `Loss`, then the least active. If no cached candidate
+    /// passes `may_go` any more, ranks `all` and caches the first `count`.
     fn next<'a>(
         &mut self,
         count: usize,
@@ -86,7 +91,7 @@ impl Chosen {
             }
             self.connections.pop();
         }
-        // The keys change all the time, so each is read once.
+        // The sort keys change concurrently, so each is read only once.
         let with_key = |one: &'a Arc<Connection>| {
             ((Reverse(one.of_its_address()), one.loss(), one.last_activity()), one)
         };
@@ -104,12 +109,14 @@ impl Chosen {
 }
 
 impl Open {
-    /// Asks the least active connection to end if it `may_go`, because the port is at this limit.
+    /// Asks the first candidate to end if it passes `may_go`, and returns whether it did.
     fn end_one(&mut self, limit: usize, may_go: impl Fn(&Connection) -> bool) -> bool {
         let all = || {
             let open = self.connections.values().filter(|one| one.has_place());
             let (new, others): (Vec<_>, Vec<_>) = open.partition(|one| one.is_new());
-            // A few may take their time to speak, or a new client would always go first.
+            // New, silent connections go first only if they exceed a quarter of the limit, or if
+            // there are no others. Otherwise a new client would lose its place before its first
+            // request.
             let may_stay = new.len() <= limit / 4 && !others.is_empty();
             if may_stay { others } else { new }
         };
@@ -117,8 +124,8 @@ impl Open {
         next.is_some_and(|one| one.lose_place_if(&may_go))
     }
 
-    /// The connections that end if the data need their memory, in that order. Those that are in use
-    /// are the last resort.
+    /// The connections that may end at this level of memory pressure, in the order in which they
+    /// do. Connections that are in use come last.
     fn expendable(&self, level: Level) -> Vec<Arc<Connection>> {
         let may_go = |one: &&Arc<Connection>| one.has_place() && one.is_expendable(level);
         let mut all: Vec<_> = self.connections.values().filter(may_go).cloned().collect();
@@ -149,13 +156,14 @@ impl Open {
 }
 
 impl Connections {
-    /// The present limit, and whether it is that of memory. The port must not be locked.
+    /// The present limit on connections, and whether memory allows no further connection. The port
+    /// must not be locked.
     pub(super) fn room(&self) -> (usize, bool) {
         (self.present_limit(), self.is_crowded(1))
     }
 
-    /// Gives a new connection a place, or makes it surplus. If too many of those that were asked to
-    /// end are still there, one of them is cut off.
+    /// Gives a new connection a place, or makes it surplus. If the open connections exceed the
+    /// limit by an eighth, cuts off one that was asked to end and is still open.
     pub(super) fn place(
         &self,
         open: &mut Open,
@@ -166,11 +174,13 @@ impl Connections {
         let count = open.connections.len();
         let lacks_files = count >= limit + limit / 8;
         let placed = self.placed(open);
+        // Without memory for more, the present number of connections is the limit.
         let limit = if is_crowded { placed.min(limit) } else { limit };
         if placed >= limit && !self.replace(open, limit, new.address.ip()) {
             open.add_surplus(new, (limit / 16).clamp(1, MAX_SURPLUS));
         }
         if count >= limit + limit / 8 {
+            // A connection that ends for lack of a quorum is spared, unless files run out.
             let may_go = |one: &Connection| {
                 one.is_ending() && !one.cut.is_cancelled() && (lacks_files || !one.is_sent_away())
             };
@@ -181,7 +191,8 @@ impl Connections {
         }
     }
 
-    /// Frees a place for a connection from this address, which already counts for it.
+    /// Tries to free a place for a connection from `address`, whose count already includes that
+    /// connection. On a port that is not for clients, any connection may be replaced.
     fn replace(&self, open: &mut Open, limit: usize, address: IpAddr) -> bool {
         let own = open.clients.get(&address).map_or(0, |client| client.connections.load(Relaxed));
         open.end_one(limit, |one| {
@@ -195,7 +206,8 @@ impl Connections {
         open.connections.len().saturating_sub(self.ending.load(Relaxed) + open.surplus.len())
     }
 
-    /// Ends connections whose memory the node needs by now.
+    /// Ends connections while memory is short: grown ones, and up to 1/16 of the limit while the
+    /// port has more connections than memory allows.
     pub(super) fn shed(&self, level: Level) {
         self.shed_grown(level);
         if self.is_crowded(0) {
@@ -228,7 +240,8 @@ impl Connection {
         self.end("it is new, and the port is at its limit of connections that are in use");
     }
 
-    /// Asks the connection to end if it `may_go`, and returns whether it has done so.
+    /// Asks the connection to end if it passes `may_go`, and returns whether it was asked. A
+    /// connection that has sent no request is also marked as refused.
     fn lose_place_if(&self, may_go: impl Fn(&Self) -> bool) -> bool {
         if may_go(self) && self.place.beginning.set(Beginning::Refusal).is_ok() {
             self.end(SILENT);
@@ -283,6 +296,7 @@ impl Connection {
         !self.has_spoken() && self.opened.elapsed() < NEW
     }
 
+    /// The number of this port's connections from the client's IP address.
     fn of_its_address(&self) -> usize {
         self.client.connections.load(Relaxed)
     }

@@ -3,12 +3,14 @@
 //! | from | the node |
 //! |---|---|
 //! | [`Level::Tight`] | has stopped lending, and frees idle caches |
-//! | [`Level::Short`] | reads less, ends idle connections beyond their part, and recalls loans |
-//! | [`Level::Exhausted`] | ends any beyond it, stalled clients, and borrowers that do not wait |
+//! | [`Level::Short`] | reads less, ends idle connections beyond their account, and recalls loans |
+//! | [`Level::Exhausted`] | also ends busy connections beyond it, and closes more clients |
 //! | [`Level::Critical`] | closes any borrower |
 //!
-//! To recall loans, it closes borrowers that stall or [keep](Connection::set_keeps_loan) theirs.
-//! The largest go first, and only as many as are needed.
+//! To recall loans, the node closes borrowers that stall, or that
+//! [keep](Connection::set_keeps_loan) their loans between requests. From `Exhausted` on, it also
+//! closes stalled clients without a loan, and borrowers that do not wait for the node. The largest
+//! go first, and only as many as are needed.
 
 use std::{
     cmp::Reverse,
@@ -23,11 +25,11 @@ use tokio::{sync::watch, time::sleep};
 use super::{Connection, GroupState, PAUSE, PortGroup, Shortage};
 use crate::memory::{self, Level, Pressure};
 
-/// Closing frees so much more than the excess, because other clients allocate meanwhile.
+/// The bytes to free in addition to the excess, because other clients allocate meanwhile.
 const MARGIN_BYTES: u64 = 8 << 20;
 /// The most that an unfinished request or an unread reply takes without a loan or a permit.
 const TURN_BYTES: u64 = 16 * 1024;
-/// A paused stream or a large reply has up to so many unread frames.
+/// The unread frames that a paused stream or a large reply normally has. They do not count.
 const FEW_UNREAD: usize = 8;
 /// The time between two measurements near the limit. The data can grow by 4 MiB meanwhile.
 const QUICK_PAUSE: Duration = Duration::from_millis(20);
@@ -44,25 +46,28 @@ impl PortGroup {
         pending().await
     }
 
-    /// Changes at each measurement, for those who must free what no connection holds.
+    /// The level of memory pressure, sent at each measurement. For the owners of memory that no
+    /// connection holds, who must free it themselves.
     pub fn memory_level(&self) -> watch::Receiver<Level> {
         self.0.level.subscribe()
     }
 }
 
 impl GroupState {
+    /// Acts on one measurement: resizes the budget and, if memory is short, closes connections.
     fn relieve(&self, Pressure { level, lendable, tolerated, excess }: Pressure) {
         self.budget.resize(lendable);
         if lendable == 0 {
             self.spent.notify_waiters();
         }
-        // Always, so that it is known who stalls once memory is short.
+        // At every level, so that stalled clients are already known once memory is short.
         self.begin_look();
         self.level.send_replace(level);
         if level < Level::Short {
             return;
         }
         self.ports().iter().for_each(|port| port.shed(level));
+        // The bytes of loans to take back.
         let recalled =
             self.budget.lent_bytes().saturating_sub(tolerated).min(excess + MARGIN_BYTES);
         let (shortage, wanted) = match level {
@@ -72,6 +77,7 @@ impl GroupState {
         if wanted == 0 {
             return;
         }
+        // Stalled clients go first, and then other borrowers.
         let freed = self.cut_largest(
             self.stalled(shortage),
             wanted,
@@ -90,7 +96,8 @@ impl GroupState {
         );
     }
 
-    /// Closes connections until so many bytes are free. Returns how many it has freed.
+    /// Closes connections, the largest first, until `wanted` bytes are free. Returns the bytes
+    /// freed.
     fn cut_largest(&self, mut all: Vec<Arc<Connection>>, wanted: u64, why: &str) -> u64 {
         all.sort_by_cached_key(|one| Reverse(one.extra_bytes()));
         let mut freed = 0;
@@ -106,7 +113,8 @@ impl GroupState {
 }
 
 impl Connection {
-    /// What it holds beyond the guaranteed parts.
+    /// The estimated bytes that the connection holds beyond its guaranteed memory: loans, a full
+    /// send queue, unfinished requests and unread replies.
     pub(super) fn extra_bytes(&self) -> u64 {
         // A request with a permit arrives in guaranteed memory, perhaps slowed by a small window.
         let unfinished =

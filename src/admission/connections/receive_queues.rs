@@ -1,4 +1,4 @@
-//! The receive queues of a port whose protocol has no flow control.
+//! Bounds the sockets' receive queues on a port whose protocol has no flow control (Redis).
 //!
 //! cgroup v2 charges them to the process, and thousands of clients can fill them faster than the
 //! node reads. TCP cannot take back the window of its handshake, so the size is set on the
@@ -15,13 +15,13 @@ use tokio::net::{TcpListener, TcpStream};
 use super::{Connection, Footprint, footprint::AMPLE_LIMIT};
 use crate::{admission::accounts, memory};
 
-/// A queue has at most this part of the memory limit.
+/// A queue has at most the memory limit divided by this, unless that is below `DEFAULT_BYTES`.
 const ONE_PART: u64 = 2048;
-/// Room for a few packets.
+/// The smallest queue: a few packets.
 const LEAST_BYTES: u64 = 8 * 1024;
 /// What Linux gives a new socket.
 const DEFAULT_BYTES: u64 = 128 * 1024;
-/// The most small queues of all ports that get this size later.
+/// The most small queues, over all ports, that are later widened to `DEFAULT_BYTES`.
 const MOST_WIDENED: usize = 128;
 /// Linux doubles the size that is set, and by default allows no more than this: see socket(7).
 const MOST_BYTES: u64 = 2 * 212_992;
@@ -41,7 +41,7 @@ impl ReceiveQueues {
         Self { memory_limit: marks.map(|marks| marks.limit), bytes: None }
     }
 
-    /// Sizes the queue of the next connection, beside so many open ones.
+    /// Sizes the queue of the next connection, given the number of `open` connections.
     pub(crate) fn resize(&mut self, listener: &TcpListener, open: usize) {
         let Some(bytes) = self.next_bytes(open).filter(|bytes| self.bytes != Some(*bytes)) else {
             return;
@@ -52,11 +52,14 @@ impl ReceiveQueues {
         }
     }
 
+    /// The queue size of the next connection; `None` leaves it to the kernel.
     fn next_bytes(&self, open: usize) -> Option<u64> {
         let limit = self.memory_limit?;
+        // The n-th connection gets an n-th of the account, rounded down to a power of two.
         let share =
             1 << (accounts::RECEIVE_QUEUES.of(limit) / (open as u64 + 1)).max(LEAST_BYTES).ilog2();
-        // The kernel no longer sizes the queues once it has been given a size.
+        // Once the listener has a size, the kernel never sizes the queues again. So a large node
+        // sets none until the share falls below the default.
         let is_ample = limit > AMPLE_LIMIT && share >= DEFAULT_BYTES && self.bytes.is_none();
         (!is_ample).then(|| (limit / ONE_PART).clamp(DEFAULT_BYTES, MOST_BYTES).min(share))
     }
@@ -78,7 +81,7 @@ impl Connection {
             && self.port.group.widened.fetch_update(Relaxed, Relaxed, take).is_ok()
         {
             self.is_widened.store(true, Relaxed);
-            // Otherwise it stays as slow as it is.
+            // If this fails, the queue only stays small.
             let _ = socket.set_recv_buffer_size(DEFAULT_BYTES as usize / 2);
         }
     }

@@ -1,8 +1,12 @@
 //! Finds the clients that stall, and closes their connections when others wait for their memory.
 //!
-//! It is a client's *turn* while it must read a reply or finish a request. A client that waits for
-//! the node has no turn, so it never stalls. Time counts in *looks* at all connections:
-//! a pause of the node itself is then a single look, and blames no client.
+//! It is a client's *turn* while it must read a reply or finish a request. A client *stalls* if its
+//! socket makes no progress during a turn for some time, or if one turn lasts too long. A client
+//! that waits for the node has no turn, so it never stalls.
+//!
+//! Time counts in *looks*: checks of all connections, at least 100 ms apart. A pause of the node
+//! itself is then a single look, and blames no client. Events are stamped with an *activity
+//! number*, a counter that rises whenever any client is active, and each look records that counter.
 
 use std::{
     collections::VecDeque,
@@ -17,21 +21,26 @@ use tokio::time::{Instant, sleep};
 use super::{Connection, GroupState, PAUSE};
 use crate::memory;
 
-/// The most turns of all clients of a port.
+/// From this many open turns on a port, each new turn tries to close a stalled connection.
 pub(super) const MAX_TURNS: usize = 16 * 1024;
-/// A client stalls if its socket moves less than this during some looks of a turn.
+/// A socket makes progress each time it has moved this many bytes.
 pub(super) const PROGRESS_BYTES: usize = 16 * 1024;
-/// Their number, which allows for a pause of a busy client. Long reads wait for the memory of
-/// replies, and have less than three seconds.
+/// The looks without progress after which a client stalls, if others wait for the memory of
+/// requests. This allows for a pause of a busy client.
 pub(super) const REQUEST_LOOKS: usize = 30;
+/// The looks without progress for the other shortages. They are fewer, because long reads wait for
+/// the memory of replies, and have less than three seconds.
 pub(super) const STALL_LOOKS: usize = 15;
-/// Their number soon after another client has stalled. A crowd of them may be in the queue.
+/// The looks without progress if memory is urgent, or soon after another client was closed for
+/// stalling: many stalled clients may be in the queue.
 const CROWD_LOOKS: usize = 4;
-/// It also stalls if one turn lasts so many looks. Its progress may be on other streams.
+/// A client also stalls if one turn lasts this many looks, because its progress may be on other
+/// streams.
 pub(super) const TURN_LOOKS: usize = 80;
-/// A request closes no connection before it has waited so long.
+/// How long a request waits for memory before it closes stalled connections.
 const QUIET: Duration = Duration::from_secs(1);
-/// So many waiters take part in each look. The timers of thousands would take a whole CPU.
+/// How many waiters of each kind wake for every look. The others sleep longer, because the timers
+/// of thousands would take a whole CPU.
 const FEW_WAITERS: usize = 32;
 
 /// What has run out. It decides which connections are worth closing.
@@ -47,15 +56,18 @@ pub enum Shortage {
     Memory,
 }
 
+/// The recent looks, which all ports of a group share.
 #[derive(Debug, Default)]
 pub(super) struct Looks {
-    /// The number of activities before each look, the newest first.
+    /// The activity number at each look, the newest first.
     activities: VecDeque<u64>,
+    /// When the newest look began.
     newest: Option<Instant>,
     /// The shortages that the newest look has handled.
     handled: Vec<Shortage>,
-    /// The waiters that have taken part in it: for the memory of requests, and of replies.
+    /// The waiters that have joined the newest look: for the memory of requests, and of replies.
     waiters: [usize; 2],
+    /// When a waiter last closed a stalled connection.
     last_cut: Option<Instant>,
 }
 
@@ -71,8 +83,8 @@ impl Looks {
     }
 }
 
-/// Whether the memory in use is too much. If only the resident memory is, buffers that were just
-/// freed have left gaps, and new ones fill these.
+/// Whether memory is critical, or the memory in use is above the resident watermark. High resident
+/// memory alone is not urgent: freed buffers have left gaps, which new ones fill.
 fn is_urgent() -> bool {
     !memory::has_room_for(0)
         || memory::watermarks().is_some_and(|marks| memory::usage().used() > marks.resident)
@@ -84,7 +96,8 @@ impl GroupState {
         self.looks.lock().advance(self.activities.load(Relaxed));
     }
 
-    /// The same for a waiter. Returns when it should look again.
+    /// Begins the next look if it is due, and counts a waiter. Returns how long the waiter should
+    /// sleep.
     fn join_look(&self, shortage: Shortage) -> Duration {
         let mut looks = self.looks.lock();
         looks.advance(self.activities.load(Relaxed));
@@ -93,16 +106,19 @@ impl GroupState {
         if *waiters <= FEW_WAITERS { PAUSE } else { rand::random_range(PAUSE..2 * QUIET) }
     }
 
-    /// The number of activities so many looks ago.
+    /// The activity number `looks` looks ago; 0 if there have been fewer.
     pub(super) fn activities_before(&self, looks: usize) -> u64 {
         self.looks.lock().activities.get(looks).map_or(0, |count| *count)
     }
 
-    /// The activities before which progress and turns are old; `None` if it has looked just now.
+    /// The two activity numbers for `Connection::stalls`: progress before the first is too old, and
+    /// so is a turn that began before the second. `None` if another waiter has handled this
+    /// shortage in the newest look.
     fn look(&self, shortage: Shortage) -> Option<[u64; 2]> {
         let mut looks = self.looks.lock();
         looks.advance(self.activities.load(Relaxed));
-        // Many requests wait for these, but only one task for the others.
+        // Many requests wait for these shortages. The other two have only one task that handles
+        // them.
         if matches!(shortage, Shortage::Replies | Shortage::Requests(_)) {
             if looks.handled.contains(&shortage) {
                 return None;
@@ -127,10 +143,12 @@ impl GroupState {
         self.connections(|one| one.holds(shortage) && one.stalls(marks))
     }
 
+    /// Closes the stalled connections that hold this memory; for replies, only one of them.
     pub(super) fn cut_stalled(&self, shortage: Shortage) {
         let mut stalled = self.stalled(shortage);
-        // One reply may take all of that memory, so one connection may be enough. The memory of
-        // long work has no known holder, but a borrower probably has none of it.
+        // One reply may take all of that memory, so one connection may be enough. Prefer a known
+        // holder. The memory of long requests has no known holder, but a borrower probably has none
+        // of it.
         if shortage == Shortage::Replies {
             let rank = |one: &Arc<Connection>| {
                 (one.held_replies.load(Relaxed) == 0, one.borrowed_bytes() > 0, one.last_activity())
@@ -159,7 +177,7 @@ impl Connection {
         }
     }
 
-    /// Counts something that the client must read or send, until the result is dropped.
+    /// Begins a turn of the client, which lasts until the result is dropped.
     pub fn wait(self: &Arc<Self>) -> ClientsTurn {
         let since = self.port.group.next();
         self.turns.lock().insert(since);
@@ -194,13 +212,14 @@ impl Connection {
         HeldRequest(Arc::clone(self))
     }
 
-    /// The same for the guaranteed memory of replies.
+    /// Notes that the connection holds guaranteed memory for a reply, until the result is dropped.
     pub fn hold_reply(self: &Arc<Self>) -> HeldReply {
         self.held_replies.fetch_add(1, Relaxed);
         HeldReply(Arc::clone(self))
     }
 
-    /// Records that the socket has received or taken so many bytes.
+    /// Records that the socket has received or sent `bytes`. On a link from another shard, any
+    /// transfer counts as progress.
     pub fn record_transfer(&self, bytes: usize) {
         let before = self.transferred.fetch_add(bytes, Relaxed);
         if before % PROGRESS_BYTES + bytes >= PROGRESS_BYTES || self.is_link() {
@@ -209,6 +228,7 @@ impl Connection {
         }
     }
 
+    /// Whether closing the connection may relieve this shortage.
     fn holds(&self, shortage: Shortage) -> bool {
         match shortage {
             Shortage::Replies => true,
@@ -221,6 +241,8 @@ impl Connection {
         }
     }
 
+    /// Whether the client has made no progress in a turn since the activity number `recently`, or
+    /// has a turn from before `long_ago`.
     fn stalls(&self, [recently, long_ago]: [u64; 2]) -> bool {
         let Some(oldest) = self.turns.lock().first().copied() else { return false };
         let is_still = oldest.max(self.last_progress.load(Relaxed)) < recently;
@@ -236,7 +258,9 @@ impl Connection {
 /// Something that the client must read or send, and that the node waits for.
 pub struct ClientsTurn {
     connection: Arc<Connection>,
+    /// The activity number at which the turn began.
     since: u64,
+    /// Whether the client must finish a request. Otherwise it must read.
     is_request: bool,
 }
 

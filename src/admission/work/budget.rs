@@ -1,4 +1,4 @@
-//! The time and the memory of the request that this thread runs.
+//! Checkpoints on the time and the memory of the request that this thread runs.
 //!
 //! The budget belongs to the thread while [`WorkBudget::run`] lasts, so any code can reach it: an
 //! iterator, a pattern, a function that Lua calls. Each function here is a checkpoint. It compares
@@ -25,11 +25,11 @@ use crate::{
     state::{CollectionResult, QueryCost, ValueType},
 };
 
-/// Reading, copying or hashing so many bytes counts as a step.
+/// Reading, copying or hashing this many bytes counts as one step.
 pub const STEP_BYTES: usize = 256;
 
 thread_local! {
-    /// The budget of this thread, and whether it is that of a request.
+    /// The budget of this thread, and whether a request has lent it. Otherwise it is a placeholder.
     static RUNNING: RefCell<(WorkBudget, bool)> = RefCell::default();
 }
 
@@ -55,6 +55,7 @@ pub(super) fn lend<T>(work: &mut WorkBudget, run: impl FnOnce() -> T) -> T {
     run()
 }
 
+/// Calls `use_it` on the budget of the running request. Returns `outside` if there is none.
 fn with<T>(outside: T, use_it: impl FnOnce(&mut WorkBudget) -> T) -> T {
     RUNNING.with_borrow_mut(|(work, is_lent)| if *is_lent { use_it(work) } else { outside })
 }
@@ -92,7 +93,7 @@ pub(crate) fn keep() -> Result<()> {
     with(Ok(()), WorkBudget::keep)
 }
 
-/// Checks that the node which has asked for a reply of this size has memory for it.
+/// If another node has sent the request, checks that it has memory for a reply of `bytes`.
 ///
 /// # Errors
 /// If it has not: see [`WorkBudget::caller_needs`].
@@ -163,7 +164,7 @@ pub fn sort_by<T>(
     bytes: impl Fn(&T) -> usize,
     compare: impl Fn(&T, &T) -> Ordering,
 ) -> Result<()> {
-    /// So many comparisons of small items count as a step.
+    /// This many comparisons of small items count as one step.
     const COMPARISONS: usize = 8;
     /// A comparison cannot fail, so it unwinds with this. That does not run the panic hook.
     struct Stop(Error);
@@ -184,10 +185,10 @@ pub fn sort_by<T>(
     })
 }
 
-/// Reads elements within the budget. `cost` is the estimate of
-/// [`CollectionQuery::cost`](crate::state::CollectionQuery::cost), which a few large elements can
-/// exceed by far. So `answer` gets the bytes that it may copy, and runs again with more if it
-/// refuses.
+/// Runs a query on a collection within the budget, with a reply of at most `most_bytes`. The cost
+/// comes from [`CollectionQuery::cost`](crate::state::CollectionQuery::cost), and a few large
+/// elements can exceed its estimate by far. So `answer` gets the bytes that it may copy, and runs
+/// again with four times as many if it refuses.
 pub(crate) fn pick(
     value_type: ValueType,
     QueryCost { steps, bytes: estimate }: QueryCost,
@@ -198,13 +199,14 @@ pub(crate) fn pick(
     step(steps)?;
     let mut allowed = estimate.max(FEW_BYTES).min(most_bytes);
     reserve(estimate.min(most_bytes))?;
-    // The reply is made after the last checkpoint. It has objects for each element and its score.
+    // The reply is built after the last checkpoint, so check its memory now. These are the bytes of
+    // its objects for each element, with its score or value.
     let objects = match value_type {
         ValueType::SortedSet => 192,
         ValueType::Hash => 96,
         _ => 48,
     };
-    // `answer` refuses a larger one before it allocates.
+    // A much larger reply needs no memory: `answer` refuses it before it allocates.
     if estimate / 2 <= most_bytes {
         let all = steps.saturating_mul(objects).saturating_add(estimate);
         with(Ok(()), |work| work.expect(all))?;

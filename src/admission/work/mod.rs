@@ -15,8 +15,12 @@
 //! 4. The request begins again as long work. It keeps its thread, while another one takes over the
 //!    runtime's tasks. It runs in time `slices`, and its permit grows with what it allocates.
 //!
-//! `run_with_restarts!` is the loop around these steps.
-//! [`offload()`] is for large work that cannot begin again, such as encoding a reply.
+//! `run_with_restarts!` is the loop around these steps. [`offload()`] is for large work that cannot
+//! begin again, such as encoding a reply.
+//!
+//! A request's *permit* is memory from the budget of unread responses. If a request runs for
+//! another node, that node is the *caller*. It needs memory for the reply too, so it *offers* a
+//! size, which the reply must not exceed.
 //!
 //! # Invariants
 //! - Short work waits for nothing. A request that waits for memory holds none, and no thread.
@@ -77,57 +81,66 @@ threshold! {
     /// The steps between two readings of the clock.
     const CLOCK_STEPS = 64, at least 1;
 }
-/// A client may close its side after its last command, and still wait for the reply. For so long, a
-/// closed connection does not end its work.
+/// For this long, a closed connection does not end long work. A client may close its side after its
+/// last command, and still wait for the reply.
 const GRACE: Duration = Duration::from_secs(1);
-/// The most time that the scripts of a request may earn, in all its attempts.
+/// The most extra time that the scripts of a request may earn by using new keys, in all its
+/// attempts.
 const MAX_EARNED: Duration = Duration::from_secs(60);
 /// How long work for another node waits for memory while that node holds a large permit. Two nodes
 /// that ask each other would otherwise deadlock.
 const CALLER_PATIENCE_MS: std::ops::Range<u64> = 100..400;
 
-/// The work of a request. The default has no pool: it is short, and keeps nothing.
+/// The time and the memory that one request has used and may use. The default has no pool, so it
+/// cannot become long work, and takes no permit.
 #[derive(Default)]
 pub struct WorkBudget {
     pool: Option<Arc<WorkPool>>,
-    /// The steps of short work, and those since the last reading of the clock.
+    /// The steps of this attempt. Only short work has a limit on them.
     steps: usize,
+    /// The steps since the last reading of the clock.
     unclocked_steps: usize,
-    /// When the present run of short work first read the clock, and when it must end.
+    /// When the present run of short work first read the clock.
     begun: Option<Instant>,
+    /// When that run must end. Set once it has taken `SHORT_TIME` of real time.
     short_deadline: Option<ThreadTime>,
+    /// When the running script must end.
     script_deadline: Option<ThreadTime>,
-    /// The bytes that earlier runs have left, and the thread's counter when the present one began.
+    /// The bytes that earlier runs have allocated and not freed.
     retained: i64,
+    /// The thread's allocation counter when the present run began; `None` between runs.
     origin: Option<i64>,
     permit: Option<ResponsePermit>,
     /// The memory for which the request must wait.
     wanted: usize,
-    /// For a request of another node: the bytes of reply for which that node has memory, and those
-    /// for which it must get some.
+    /// For a request of another node: the bytes of reply for which that node has memory.
     caller_bytes: Option<usize>,
+    /// The bytes for which that node must get memory before it asks again.
     caller_needs: Option<usize>,
     /// Whether requests like this one have taken long for short work.
     is_expensive: bool,
     /// Requests of one class take about as long as each other.
     class: Option<u64>,
+    /// Whether the request has failed only to begin again after [`Self::wait`].
     must_wait: bool,
     /// Why the request must end.
     failed: Option<Error>,
     long: Option<Box<Long>>,
 }
 
+/// The additional state of long work.
 struct Long {
     thread: Option<ThreadPermit>,
     slice: Option<Slice>,
-    /// The length of its slices so far.
+    /// How long the request has run: the total length of its finished time slices.
     attained: Duration,
     begun: Instant,
     deadline: Instant,
     /// The part of the deadline that scripts have earned.
     earned: Duration,
     client: Option<Presence>,
-    /// Whether it keeps no results between its attempts, and so can wait for free memory.
+    /// Whether it is a transaction, which keeps no results between its attempts, and so can wait
+    /// for free memory.
     is_txn: bool,
     /// The bytes for which an attempt has found no free memory.
     lacked: Option<usize>,
@@ -139,8 +152,8 @@ impl WorkBudget {
         Self { pool: Some(Arc::clone(pool)), ..Self::default() }
     }
 
-    /// The same for another node, which has memory for a reply of `caller_bytes`. Nodes of release
-    /// 0.3 send 0, and take any reply.
+    /// Short work for another node, which has memory for a reply of `caller_bytes`. Nodes of
+    /// release 0.3 send 0, and take any reply.
     pub fn for_caller(pool: &Arc<WorkPool>, caller_bytes: u64) -> Self {
         let caller_bytes = usize::try_from(caller_bytes).ok().filter(|bytes| *bytes > 0);
         Self { caller_bytes, ..Self::new(pool) }
@@ -156,7 +169,7 @@ impl WorkBudget {
         !self.is_long() && self.bytes() <= FEW_BYTES
     }
 
-    /// Notes that the request has dropped all results beyond so many bytes.
+    /// Notes that the request has dropped results, and now keeps at most `bytes`.
     pub(crate) fn keeps_at_most(&mut self, bytes: usize) {
         self.retained = self.retained.min(bytes as i64);
     }
@@ -205,7 +218,7 @@ impl WorkBudget {
         })
     }
 
-    /// The same, but `run` must look at the result of each checkpoint itself.
+    /// Like [`Self::run`], but `run` must look at the result of each checkpoint itself.
     pub(crate) fn enter<T>(&mut self, run: impl FnOnce() -> T) -> T {
         self.in_slice(|work| {
             (work.origin, work.begun, work.short_deadline) = (Some(meter::allocated()), None, None);
@@ -215,13 +228,15 @@ impl WorkBudget {
         })
     }
 
+    /// Runs short work in place. Long work leaves the runtime, and runs in time slices.
     fn in_slice<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
         if !self.is_long() {
             return run(self);
         }
-        // It may read a frozen copy of the state.
+        // Long work may read a frozen copy of the state, which retains replaced values.
         let _hold = Hold::frozen();
         leave_runtime(|| {
+            // A failure is stored, and the first checkpoint returns it.
             drop(self.next_slice());
             let done = run(self);
             if let (Some(pool), Some(long)) = (&self.pool, &mut self.long) {
@@ -235,6 +250,7 @@ impl WorkBudget {
         })
     }
 
+    /// Ends the present time slice, and blocks until the next one or the deadline.
     fn next_slice(&mut self) -> Result<()> {
         let (Some(pool), Some(long)) = (&self.pool, &mut self.long) else { return Ok(()) };
         let ended = long.end_slice();
@@ -252,7 +268,8 @@ impl WorkBudget {
         self.fail(error)
     }
 
-    /// The error of a request that has run for so long, and has no time left because of others.
+    /// Records that the request has run out of time because of other requests, after running for
+    /// `attained`. Returns its error.
     fn miss(&self, attained: Duration) -> Error {
         if let Some((pool, class)) = self.pool.as_ref().zip(self.class) {
             pool.overload.record_miss(class, attained);
@@ -260,6 +277,7 @@ impl WorkBudget {
         busy()
     }
 
+    /// Counts steps and checks the memory. Checks the time only every `CLOCK_STEPS`.
     fn step(&mut self, steps: usize) -> Result<()> {
         self.steps = self.steps.saturating_add(steps);
         self.unclocked_steps = self.unclocked_steps.saturating_add(steps);
@@ -267,6 +285,8 @@ impl WorkBudget {
         if self.unclocked_steps >= CLOCK_STEPS.get() { self.check() } else { self.reserve(0) }
     }
 
+    /// The full checkpoint. Short work restarts at its limits. Long work fails at its deadline or
+    /// without its client, and lets others run after each time slice.
     fn check(&mut self) -> Result<()> {
         self.reserve(0)?;
         self.unclocked_steps = 0;
@@ -299,7 +319,8 @@ impl WorkBudget {
         Ok(())
     }
 
-    /// Gives a script and its request more time. Another node would not wait longer.
+    /// Gives a script and its request more time, unless the request runs for another node, which
+    /// would not wait longer.
     fn earn(&mut self, time: Duration) {
         let Some(long) = self.long.as_mut().filter(|_| self.caller_bytes.is_none()) else { return };
         let time = time.min(MAX_EARNED.saturating_sub(long.earned));
@@ -318,7 +339,8 @@ impl WorkBudget {
         Ctx { timeout: ctx.timeout + earned, ..ctx }
     }
 
-    /// Only the script fails, not its transaction.
+    /// The error of a script that is out of time. It is not stored, so only the script fails, not
+    /// its transaction. The next step reads the clock again.
     fn end_script(&mut self) -> Error {
         self.unclocked_steps = CLOCK_STEPS.get();
         Error::Invalid("the script has no time for this".into())
@@ -363,7 +385,7 @@ impl WorkBudget {
         self.restart(bytes)
     }
 
-    /// Checks only that the node has so many more bytes free. They count towards no limit.
+    /// Checks only that the node has `more` bytes free. They count towards no limit.
     fn expect(&mut self, more: usize) -> Result<()> {
         let bytes = self.bytes().saturating_add(more);
         if self.finds_memory(bytes, more) {
@@ -373,19 +395,21 @@ impl WorkBudget {
         }
     }
 
-    /// Whether the node has memory for what exceeds the largest permit. Sending a reply copies a
+    /// Whether the request may grow by `more` to a total of `bytes`. Beyond the largest permit, the
+    /// node must have `more` free, plus a quarter of the earlier bytes: sending a reply copies a
     /// part of it.
     fn finds_memory(&self, bytes: usize, more: usize) -> bool {
         self.pool.as_ref().is_none_or(|pool| bytes <= pool.largest_permit)
             || memory::has_unpromised_room_for(more.saturating_add((bytes - more) / 4) as u64)
     }
 
+    /// Gets a permit for all that the request has allocated, because it keeps that after this run.
     fn keep(&mut self) -> Result<()> {
         self.reserve(0)?;
         self.cover(self.bytes())
     }
 
-    /// Extends the permit to this many bytes.
+    /// Extends the permit to `bytes`, or restarts the request if that would have to wait.
     fn cover(&mut self, bytes: usize) -> Result<()> {
         let Some(pool) = self.pool.as_ref().filter(|_| bytes > FEW_BYTES) else { return Ok(()) };
         let needed = bytes.min(pool.largest_permit);
@@ -441,8 +465,9 @@ impl WorkBudget {
         }
     }
 
-    /// Waits until the request may begin again. The timeout counts from the first call, and is for
-    /// all of the work. `connection` is any one of the port.
+    /// Waits until the request may begin again as long work: for free memory if it lacked some, for
+    /// admission under overload, for a permit, and for a thread. The timeout counts from the first
+    /// call, and is for all of the work. `connection` is any one of the port.
     ///
     /// # Errors
     /// `ResourceExhausted` if the node has too much other work. The work is then short again.
@@ -461,9 +486,11 @@ impl WorkBudget {
             pool.overload.record_need(class, wanted);
         }
         let (estimate, end) = (|| pool.overload.estimate(class?, ctx.timeout), long.deadline);
+        // The latest time at which the request can begin and probably still finish.
         let last_start = || estimate().map_or(end, |estimate| end - estimate.needed_time());
         let wanted = estimate().map_or(wanted, |estimate| estimate.bytes.max(wanted));
         let before = permit.map_or(0, |permit| permit.bytes());
+        // A request that waits for memory holds no thread.
         if wanted > FEW_BYTES {
             long.thread = None;
         }
@@ -480,6 +507,8 @@ impl WorkBudget {
             // Twice as much as before, so that a growing request begins again only a few times.
             let bytes = wanted.max(2 * before);
             let bytes = if bytes > pool.largest_permit / 2 { pool.largest_permit } else { bytes };
+            // If the caller holds a large permit meanwhile, wait only briefly: see
+            // `CALLER_PATIENCE_MS`.
             let held_by_caller = caller_bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES);
             let deadline = held_by_caller.map_or(last_start(), |_| {
                 let patience = Duration::from_millis(rand::random_range(CALLER_PATIENCE_MS));
@@ -520,7 +549,8 @@ impl WorkBudget {
 /// Replies of other shards. The caller says for how many bytes it has memory. If the reply is
 /// larger, the other node applies nothing and names the size, and the caller asks again.
 impl WorkBudget {
-    /// For how many bytes of a reply this request has memory.
+    /// The bytes of a reply for which this request has memory. Takes a permit for a small reply
+    /// first, if the budget has plenty.
     pub fn offer(&mut self) -> u64 {
         let Some(pool) = &self.pool else { return 0 };
         // This saves a round trip for any single value.
@@ -532,7 +562,8 @@ impl WorkBudget {
         most.saturating_sub(self.bytes()).max(FEW_BYTES) as u64
     }
 
-    /// Gets memory for a reply that the other node has refused to send.
+    /// Gets memory for a reply of `bytes` that the other node has refused to send, when this
+    /// request had `offered` memory for it.
     ///
     /// # Errors
     /// If the request must wait, or the reply is too large.
@@ -541,7 +572,8 @@ impl WorkBudget {
         if all > self.request_bytes() {
             return Err(self.fail(too_large(self.request_bytes())));
         }
-        // The other node is short of memory itself, perhaps because it waits for this one.
+        // If the offer was enough, the other node is short of memory itself, perhaps because it
+        // waits for this one. A restart gives up this request's permit.
         if bytes <= offered { Err(self.restart(all)) } else { self.cover(all) }
     }
 
@@ -557,6 +589,7 @@ impl WorkBudget {
         }
     }
 
+    /// Fails the request if its reply is larger than the caller has offered.
     pub(crate) fn check_reply(&mut self, bytes: impl FnOnce() -> usize) -> Result<()> {
         let bytes = self.caller_bytes.map(|most| (bytes(), most));
         let Some((bytes, _)) = bytes.filter(|(bytes, most)| bytes > most) else { return Ok(()) };
@@ -583,7 +616,8 @@ impl Long {
         self.slice.take().inspect(|slice| self.attained += slice.begun.elapsed())
     }
 
-    /// Whether the request has had most of its time, and has not waited for others.
+    /// Whether a timeout is the request's own fault: it has run for at least half of its time, and
+    /// has never lacked free memory.
     fn is_to_blame(&self) -> bool {
         let running = self.slice.map_or(Duration::ZERO, |slice| slice.begun.elapsed());
         self.lacked.is_none() && self.attained + running >= (self.deadline - self.begun) / 2

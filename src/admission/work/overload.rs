@@ -1,26 +1,31 @@
 //! Keeps long requests finishing when a node is offered more than it can run.
 //!
-//! Requests that share the CPUs, or that wait in order, all reach their deadline shortly before
-//! they would finish. So once that has happened, a request begins only if it probably has the time:
-//! few others run, and its deadline is far enough. Its class of requests tells how long it takes.
-//! It also asks at once for all the memory of its class, because each restart would wait again.
+//! Under overload, requests that share the CPUs or wait in order all reach their deadline shortly
+//! before they would finish. So after a request has missed its deadline, another begins only if it
+//! probably has the time: few others run, and its deadline is far enough.
+//!
+//! The estimate comes from the request's *class*: a hash that groups similar requests. A request
+//! also asks at once for all the memory that its class needs, because each restart would wait
+//! again.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The node counts as overloaded for so long after a request has missed its deadline.
+/// How long the node counts as overloaded after a request has missed its deadline.
 const MEMORY: Duration = Duration::from_secs(3);
 /// The number of classes with an estimate. Classes that share a slot replace each other.
 const SLOTS: usize = 256;
-/// A request may begin beside others that would delay it by so much.
+/// A request may begin beside others that would delay it by at most this.
 const TOLERATED_DELAY: Duration = Duration::from_millis(100);
-/// An estimate is at most this part of the timeout, so that each request may wait for half of it.
+/// An estimated time is at most the timeout divided by this. `needed_time` is then at most half of
+/// the timeout, so each request may wait for the other half.
 const MAX_PART: u32 = 5;
-/// The least time between two looks of a waiting request.
+/// The least time between two checks of a waiting request.
 const LEAST_PAUSE: Duration = Duration::from_millis(10);
 
+/// Whether the node is overloaded, and the estimates of recent classes.
 #[derive(Debug)]
 pub(super) struct Overload(Mutex<State>);
 
@@ -30,7 +35,7 @@ struct State {
     estimates: [Estimate; SLOTS],
 }
 
-/// What the requests of a class need.
+/// The running time and the memory that a request of a class needs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Estimate {
     class: u64,
@@ -55,7 +60,7 @@ impl State {
 }
 
 impl Overload {
-    /// Records a request that has finished after running for so long, with a permit of this size.
+    /// Records a request that has finished after running for `attained`, with a permit of `bytes`.
     pub(super) fn record_success(&self, class: u64, attained: Duration, bytes: usize) {
         let mut state = self.0.lock();
         let estimate = state.estimate(class);
@@ -63,7 +68,8 @@ impl Overload {
         *estimate = Estimate { class, time, bytes };
     }
 
-    /// Records a request that has run for so long, and has no time left because of others.
+    /// Records a request that has run for `attained`, and has no time left because of others. Its
+    /// class is assumed to need at least twice as long.
     pub(super) fn record_miss(&self, class: u64, attained: Duration) {
         let mut state = self.0.lock();
         state.last_miss = Some(Instant::now());
@@ -71,7 +77,7 @@ impl Overload {
         estimate.time = (2 * attained).max(estimate.time);
     }
 
-    /// Records that a request needs at least so much memory.
+    /// Records that a request needs at least `bytes` of memory.
     pub(super) fn record_need(&self, class: u64, bytes: usize) {
         let mut state = self.0.lock();
         let estimate = state.estimate(class);
@@ -88,16 +94,19 @@ impl Overload {
 }
 
 impl Estimate {
-    /// Whether the request may begin beside so many others. Each CPU takes two in any case.
+    /// Whether the request may begin while `others` long requests run. Each CPU takes two in any
+    /// case.
     pub(super) fn allows(self, others: usize, cpus: usize) -> bool {
         others < 2 * cpus || self.time * (others / cpus) as u32 <= TOLERATED_DELAY
     }
 
-    /// The time that must be left: enough to share a CPU with another request.
+    /// The time that must be left when the request begins: 2.5 times its running time, which is
+    /// enough to share a CPU with another request.
     pub(super) fn needed_time(self) -> Duration {
         self.time * MAX_PART / 2
     }
 
+    /// How long a waiting request sleeps before it checks again.
     pub(super) fn pause(self) -> Duration {
         self.time.clamp(LEAST_PAUSE, TOLERATED_DELAY)
     }

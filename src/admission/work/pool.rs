@@ -1,4 +1,4 @@
-//! What all requests of a node share: threads, time slices, and memory.
+//! The resources that the long requests of a node share: threads, time slices, and memory.
 
 use std::{collections::HashMap, sync::Arc, thread::available_parallelism};
 
@@ -32,18 +32,19 @@ pub struct WorkPool {
     pub(super) overload: Overload,
     /// See [`Self::throttle`].
     throttled: Semaphore,
+    /// The budget of unread responses, from which requests take their permits too.
     pub(super) memory: ResponseBudget,
     /// The largest permit of a request. Only one request can have it, so only one at a time uses
     /// more memory than its permit says.
     pub(super) largest_permit: usize,
-    /// The most memory of that request.
+    /// The most memory that one request may use.
     pub(super) request_bytes: usize,
-    /// Of the requests that have not begun, one small and one large one wait for memory, and the
-    /// others wait here. So finished responses, which hold memory already, get their permits first.
+    /// A lock for large and one for small permits. Only its holder waits in the queue of `memory`.
+    /// So finished responses, which hold memory already, wait behind few new requests.
     entrances: [tokio::sync::Mutex<()>; 2],
 }
 
-/// The permission to keep a thread.
+/// The permission to keep a thread: a permit of the role, and one of the node.
 pub(super) type ThreadPermit = [OwnedSemaphorePermit; 2];
 
 impl WorkPool {

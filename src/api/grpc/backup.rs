@@ -1,4 +1,5 @@
-//! Backup: the state of the whole cluster as a stream of bytes.
+//! The method `Backup`: streams a backup of the cluster, only its head (date, revision and
+//! keyspaces), or a backup of this node's own data, which needs no leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,16 +23,19 @@ use crate::{
     service::{Ctx, RunningBackup, record_command, streams::BackupStream},
 };
 
-/// The time between two empty responses, which keep a client from giving up.
+/// The time between two empty responses while the node reads its own data. They keep the client
+/// from giving up.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 
+/// Begins the backup that the request asks for, and returns its stream.
 pub(super) async fn start(
     caller: Caller,
     request: Request<pb::BackupRequest>,
 ) -> Result<Paced<AnswerStream<pb::BackupResponse>, pb::BackupResponse>> {
     let (metadata, _, request) = request.into_parts();
     let (api, ctx) = (Arc::clone(&caller.api), caller.ctx(&metadata)?);
-    // A node of release 0.3 sends no header.
+    // A node of another shard says in a header which parts it expects. Clients and nodes of release
+    // 0.3 send none.
     let lacking: Option<Lacking> = caller.partitions(&metadata)?;
     let scope = api.streams.backup_scope(&request, caller.is_node(), lacking)?;
     let source = if request.local || request.before_revision > 0 {
@@ -43,7 +47,8 @@ pub(super) async fn start(
     } else {
         let begun = api.streams.begin_backup(scope, api.admission.backup()?, ctx).await;
         let name = Method::Backup.name();
-        // Clients repeat such a call many times a second.
+        // Record the command in the node's history, unless it was `Unavailable`: clients retry that
+        // many times a second.
         if !matches!(begun, Err(Error::Unavailable(_))) {
             record_command(name, String::new(), ctx, &begun, &api.access, &*api.cluster);
         }
@@ -68,16 +73,18 @@ async fn begin_own(
     begun
 }
 
-/// The bytes of a client's call.
+/// The stream of responses to one call.
 struct Backup {
     api: Arc<Api>,
     source: Source,
 }
 
+/// Where the next bytes of a backup come from.
 enum Source {
-    /// Bytes after which nothing follows.
+    /// The only response of a `head_only` call; `None` once it is sent.
     Last(Option<Vec<u8>>),
-    /// The node reads its own data. The mutex only makes it `Sync`.
+    /// The node still reads its own data, and then runs the backup. The mutex only makes the future
+    /// `Sync`.
     Reading(Mutex<BoxFuture<'static, Result<RunningBackup>>>),
     Running(BackupStream),
 }

@@ -1,4 +1,6 @@
-//! The unary methods of service `Cache`: translate, call, translate back.
+//! The unary methods of the gRPC service `Cache`. Each converts its message, calls the frontend,
+//! and converts the result. Keys are also sampled for `larder hotkeys`, and large values go only to
+//! clients that accept them.
 
 use std::sync::Arc;
 
@@ -31,7 +33,8 @@ impl Api {
         connection: Arc<Connection>,
     ) -> Result<pb::GetResponse> {
         if let Some(fill) = request.fill {
-            // It is several times as large as the rest, which is copied for each Get.
+            // Boxed: its future is several times as large as that of a plain Get, which is copied
+            // for each call.
             return Box::pin(self.get_or_fill(request, fill, ctx, &connection)).await;
         }
         let read: Read = request.try_into()?;
@@ -86,6 +89,8 @@ impl Api {
         request: pb::TakeRequest,
         ctx: Ctx,
     ) -> Result<pb::ElementsResponse> {
+        // A Take removes what it returns. So it may return a large element only if the client
+        // accepts one, and no session must store the outcome.
         let with_room = |write: Write| {
             let takes_any = ctx.takes_large_values && write.session.is_none();
             let wider = write.operation.with_room(ANY_ELEMENT_ROOM).filter(|_| takes_any);
@@ -94,7 +99,7 @@ impl Api {
         self.write(request.try_into().map(with_room), ctx, convert::elements_response).await
     }
 
-    /// `move` is a keyword.
+    /// The method `Move`, whose name is a keyword in Rust.
     pub(super) async fn rename(
         self: Arc<Self>,
         request: pb::MoveRequest,
@@ -103,6 +108,7 @@ impl Api {
         self.write(request.try_into(), ctx, convert::elements_response).await
     }
 
+    /// Reads elements of a collection, as a batch of one read.
     pub(super) async fn look(
         self: Arc<Self>,
         request: pb::LookRequest,
@@ -171,7 +177,8 @@ impl Api {
         }
         let _permit = self.admission.operations(batch.operations, ctx).await?;
         let mut done = self.frontend.batch(batch.requests, &self.admission.work, ctx).await?;
-        // Only large previous values can exceed the response. They give way to the other results.
+        // Only large previous values can make the response too large. Replace such results by
+        // errors until the rest fits, so that the client still gets the other results.
         let bytes_of = |one: &Completed| one.outcome.as_ref().map_or(0, Outcome::value_bytes);
         let writes = done.results.iter().zip(&done.are_reads).filter(|(_, is_read)| !**is_read);
         let mut bytes: usize = writes.map(|(one, _)| bytes_of(one)).sum();

@@ -32,7 +32,7 @@ impl Api {
     ) -> Result<pb::StatusResponse> {
         let mut status = self.cluster.status();
         if !self.access.is_admin(ctx.role) {
-            // Who may guess short values could check a guess by the hash.
+            // Only admins see the state hash: it could confirm a guessed value.
             status.state_hash = 0;
         }
         let shards = self.cluster.router().map_or(1, |shards| shards.numbers().len() as u32);

@@ -1,4 +1,5 @@
-//! [`Api`]: what the methods of all services share.
+//! [`Api`]: the state and helpers that the methods of all gRPC services share. Also turns a
+//! client's `grpc-timeout` into the timeout of its request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +25,7 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 /// the files of their services.
 pub(super) struct Api {
     pub(super) frontend: Arc<Frontend>,
-    /// The cache below the frontend.
+    /// The layer below the frontend, which checks permissions.
     pub(super) guard: Arc<Guard>,
     pub(super) streams: Arc<ShardStreams>,
     pub(super) cluster: Arc<dyn ClusterView>,
@@ -101,8 +102,8 @@ impl Api {
         }
     }
 
-    /// A place for a call that stays open. These never take all streams of a connection, because
-    /// HTTP/2 would then make all other calls wait, without a reason.
+    /// Counts a call that stays open. Such calls may take only 15/16 of a connection's streams,
+    /// because HTTP/2 would otherwise make all other calls wait, without an error.
     pub(super) fn stay_open(&self, connection: &Arc<Connection>) -> Result<StreamPlace> {
         let limit = self.limits.streams_per_connection as usize * 15 / 16;
         connection.take_stream(limit).ok_or_else(|| {
@@ -118,8 +119,7 @@ impl Api {
 /// How long a request may take, by its client's deadline.
 pub(super) fn timeout(metadata: &MetadataMap) -> Result<Duration> {
     Ok(match client_timeout(metadata)?.map(|timeout| timeout.min(MAX_TIMEOUT)) {
-        // The client's own timer ends at the same time. An answer just before tells the client
-        // more.
+        // Reply just before the client's own timer ends, because the server's error says more.
         Some(timeout) => timeout - (timeout / 10).min(ANSWER_MARGIN),
         None => Ctx::DEFAULT_TIMEOUT,
     })

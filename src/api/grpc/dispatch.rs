@@ -3,6 +3,11 @@
 //! The gRPC library makes some errors without Larder's details: for a message that it cannot decode
 //! or that is too long, and for an unknown path. They are translated here, so that every error has
 //! the same form.
+//!
+//! `Dispatch` authenticates the caller and makes a `Route`. The route authorizes the call and
+//! starts it as a `Call`. Streams and the standard services take *places*: an `AddressPlace`
+//! counts toward the limit of requests from one IP address, and a `StreamPlace` toward the limit
+//! of long-lived calls on one connection.
 
 use std::{
     convert::Infallible,
@@ -48,6 +53,7 @@ use crate::{
 /// The largest request to health and reflection. tonic keeps a buffer of that size for each stream.
 const STANDARD_REQUEST_BYTES: usize = 16 * 1024;
 
+/// The status code and the response of a call in progress.
 type Pending = BoxFuture<'static, Answer>;
 type TonicAnswer = Result<Response<Body>, Infallible>;
 type Reflection =
@@ -140,8 +146,9 @@ impl Dispatch {
     }
 }
 
-/// The way of one request to its method. The functions that call one are those that the table of
-/// [`methods`] names.
+/// An identified request that has not started. Each row in the table of [`methods`] starts it
+/// through `unary`, `waiting`, `audited`, `stream` or `stream_both_ways`. `Q` is the type of the
+/// request message, and `A` that of the response message.
 pub(super) struct Route {
     caller: Caller,
 }
@@ -169,7 +176,8 @@ impl Route {
         }
     }
 
-    /// As [`Route::unary`], for a method that may stay open on its connection.
+    /// As [`Route::unary`], for a method that may block, such as Lock. `run` also gets the
+    /// connection, to take a `StreamPlace` before it waits.
     pub(super) fn waiting<Q, A, F>(
         &self,
         method: Method,
@@ -224,6 +232,7 @@ impl Route {
             let (metadata, extensions, mut requests) = request.into_parts();
             let received = requests.only(&caller, &mut caller.ctx(&metadata)?.timeout).await?;
             let message = parts::decode(received.message)?;
+            // This context only serves the size check below, which ignores the timeout.
             let (api, ctx) = (Arc::clone(&caller.api), caller.ctx_within(Duration::ZERO));
             let answers = start(caller, tonic::Request::from_parts(metadata, extensions, message));
             Ok(futures::StreamExt::map(answers.await?, move |answer| {
@@ -272,7 +281,8 @@ impl Route {
         }
     }
 
-    /// Answers the calls of a node of another shard. They are counted where they came in.
+    /// Serves the link on which a node of another shard forwards calls. The metrics of that node
+    /// count the calls.
     fn link(&self, link: &Arc<Answering>, request: Request<RequestBody>) -> Call {
         let Caller { api, connection, .. } = &self.caller;
         let admitted = api.access.admit_node(connection, &api.metrics);
@@ -288,7 +298,7 @@ impl Route {
         }
     }
 
-    /// Calls a method of a standard service. It is not counted.
+    /// Calls a method of health or reflection. The metrics do not count the call.
     fn standard(
         &self,
         request: Request<RequestBody>,
@@ -305,8 +315,8 @@ impl Route {
         }
     }
 
-    /// Drives a call that tonic answers, and translates tonic's own errors. Its place is free once
-    /// the response has been sent.
+    /// Drives a call whose response has tonic's body type, and translates tonic's own errors. The
+    /// body holds the places until it is dropped.
     fn tonic(
         &self,
         call: impl Future<Output = Response<Body>> + Send + 'static,
@@ -325,7 +335,7 @@ impl Route {
         })
     }
 
-    /// A call that is counted, and whose waits are steps within `step`.
+    /// Makes a call that the metrics count. The spans of its work become children of `step`.
     fn traced(&self, method: Method, pending: Pending, step: StepSpans) -> Call {
         let parents = step.parents();
         let pending = if parents.is_empty() { pending } else { parents.scope(pending).boxed() };
@@ -381,6 +391,7 @@ struct Counted {
 }
 
 impl Counted {
+    /// Records the call's status code and duration: in its span, the metrics and the slow log.
     fn end(self, caller: &Caller, code: Code) {
         let Self { method, begun, step } = self;
         step.set_text("rpc.system", "grpc");

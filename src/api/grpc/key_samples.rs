@@ -1,4 +1,8 @@
 //! SampleKeys: the busiest keys of this node's clients, and the largest ones of its shard.
+//!
+//! A *sample* counts the accesses to each key for the requested time. gRPC requests report their
+//! keys through `sample`, `sample_read` and `sample_write`. If the client asks for `sizes`, the
+//! call meanwhile scans a local view for the largest keys.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc, time::Duration};
 
@@ -18,14 +22,18 @@ use crate::{
     state::{Extent, MAX_KEY_BYTES, Range, Right, Touched, View},
 };
 
+/// The longest sample that a client may ask for.
 const MOST_TIME: Duration = Duration::from_secs(30);
-/// The time for the sizes, however short the sample is.
+/// The scan for the largest keys may take this long, even if the sample is shorter.
 const LEAST_TIME: Duration = Duration::from_millis(500);
-/// A call keeps its place for so long. That bounds how fast unread replies can pile up.
+/// A call takes at least this long, and holds one of the node's few samples meanwhile. That bounds
+/// how fast unread replies can pile up.
 const LEAST_STAY: Duration = Duration::from_millis(100);
+/// The most hot keys in a response.
 const MOST_BUSIEST: usize = 256;
+/// The most large keys in a response.
 const MOST_LARGEST: usize = 100;
-/// Other requests run after so many keys.
+/// The scan yields to other requests after each slice of this many keys.
 const SLICE_KEYS: usize = 2048;
 
 impl Api {
@@ -69,9 +77,10 @@ impl Api {
             sleep_until(begun + LEAST_STAY).await;
             Ok(counted)
         };
+        // `uses` counts all accesses. `keys` has the counts by key, the busiest first.
         let ((), (uses, keys)) =
             self.until_stopped(async { tokio::try_join!(wait, count) }).await?;
-        // The caller may have lost its rights since.
+        // The caller may have lost its permission during the sample.
         may_read().await?;
         let busiest = keys.into_iter().filter(|(key, _)| key.len() <= MAX_KEY_BYTES);
         let busiest = busiest.take(MOST_BUSIEST).map(|(key, uses)| pb::BusyKey {
@@ -103,7 +112,8 @@ impl Api {
         if !samples.is_active() {
             return;
         }
-        // A write may also need the right to read its key.
+        // `touches` reports each permission that the write needs, so it may name a key for reading
+        // and again for writing. A single operation counts that key once, as a write.
         let mut last = None;
         write.operation.touches(&mut |touched| {
             let (key, right) = match touched {
@@ -121,9 +131,11 @@ impl Api {
     }
 }
 
-/// Looks at the keys until the deadline, or until writes need the memory that the view retains.
+/// Finds the largest keys with this prefix. Stops early at the deadline, or when writes need the
+/// memory that the view retains.
 async fn largest(view: View, prefix: &[u8], deadline: Instant) -> pb::SampleKeysResponse {
     let (hold, mut found) = (Hold::frozen(), pb::SampleKeysResponse::default());
+    // A min-heap of (bytes, key, type name).
     let mut largest = BinaryHeap::<Reverse<(u64, &[u8], &str)>>::new();
     for entry in view.range(Range { prefix, ..Range::default() }) {
         if found.examined % SLICE_KEYS as u64 == SLICE_KEYS as u64 - 1 {

@@ -38,6 +38,8 @@ impl Api {
     ) -> Result<pb::CreateKeyspaceResponse> {
         let begun = Instant::now();
         let names_policy = request.policy != i32::from(pb::Policy::Unspecified);
+        // Without a policy in the request, a numbered Redis database keeps the one that it shares
+        // with "default".
         let unnamed = match database_id(&request.name).filter(|_| !names_policy) {
             Some(_) => self.frontend.policy_of_databases(ctx).await?,
             None => Policy::default(),
@@ -123,6 +125,7 @@ impl Api {
         let answer = self.frontend.query(GetLimits {}, ctx).await?;
         let mut limits = answer.found;
         let memory = memory(&limits);
+        // With several shards, the response has this node's memory but the limits of shard 0.
         if let Some(first) = self.frontend.limits_of_first_shard(ctx).await? {
             limits = first;
         }
@@ -198,7 +201,8 @@ fn fixed(limits: &Limits, info: &LimitsInfo) -> Vec<pb::Limit> {
     fixed.into_iter().map(|(name, value)| pb::Limit { name: name.to_owned(), value }).collect()
 }
 
-/// Where the memory of this node goes. What follows the locks is measured for the whole process.
+/// The node's memory usage by purpose, in bytes. The state counts the parts up to "locks". The
+/// later ones describe the whole process.
 fn memory(info: &LimitsInfo) -> Vec<pb::Limit> {
     let Usage { resident, program, gaps, spare } = memory::usage();
     let data = info.bytes.min(info.allocated_bytes);

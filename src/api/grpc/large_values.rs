@@ -1,4 +1,4 @@
-//! Keeps large values from clients that may not take them.
+//! Refuses a large response unless the client has announced that it accepts one.
 //!
 //! gRPC libraries refuse a response above 4 MiB by default. That would end a whole pipeline, and
 //! lose an element that a Take has removed. So a client gets such a response only if its request
@@ -12,10 +12,11 @@ use crate::{
     state::{MAX_BATCH_BYTES, ValueLimit},
 };
 
-/// Leaves room for the frame of a pipeline.
+/// The largest response for a client without the header. Leaves room for a pipeline's envelope.
 const USUAL_BYTES: usize = MAX_BATCH_BYTES - 1024;
 
-/// The most bytes of a request in a cluster with this limit.
+/// The most bytes of a request in a cluster with this value limit: the largest write and its
+/// framing.
 pub(super) fn most_request_bytes(limit: ValueLimit) -> usize {
     limit.write_bytes() + (MAX_REQUEST_BYTES - MAX_BATCH_BYTES)
 }

@@ -1,4 +1,8 @@
-//! Service `Locks`, Get with `fill`, and KeepFill.
+//! The methods that use leases: service `Locks`, and stampede protection.
+//!
+//! For stampede protection, a Get with `fill` can give its client a *fill lease*: the right to load
+//! the key's value while other clients wait. KeepFill extends or ends that lease. Lock and such a
+//! Get can wait for other clients, so each takes the permit of a watch.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +15,11 @@ use crate::{
     state::{Applied, validate_key},
 };
 
-/// How long a client may load a value if it does not say so.
+/// The default duration of a fill lease.
 const LEASE_MS: u64 = 10_000;
 
 impl Api {
+    /// Get with `fill`. The response has a `fill_token` if this client got the fill lease.
     pub(super) async fn get_or_fill(
         &self,
         mut request: pb::GetRequest,
@@ -28,6 +33,7 @@ impl Api {
         };
         let fill =
             Fill { lease_ms, refresh_ms: convert::time("fill.refresh_ms", fill.refresh_ms)? };
+        // The conversion below refuses a request with `fill`.
         request.fill = None;
         let _permit = self.admission.watch(1, ctx)?;
         let read: Read = request.try_into()?;
@@ -107,8 +113,8 @@ impl Api {
         Ok(pb::UnlockResponse { header: self.header(revision, clock) })
     }
 
-    /// A call that may wait for others ends when the server stops. The client goes on at another
-    /// node.
+    /// Runs a call that may wait long. Fails with `Shutdown` when the server stops, so that the
+    /// client retries on another node.
     pub(super) async fn until_stopped<T>(
         &self,
         call: impl Future<Output = Result<T>>,

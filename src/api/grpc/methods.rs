@@ -130,9 +130,9 @@ methods! {
             audited(Api::create_keyspace, |request| keyspace(&request.name));
         SetKeyspace: Admins, Request, Other,
             audited(Api::set_keyspace, |request| keyspace(&request.name));
-        // It records itself, with its revision.
+        // Not `audited`: the method records the command itself, with its revision.
         DropKeyspace: Admins, Request, Other, unary(Api::drop_keyspace);
-        // A write to every key of the keyspace, which `Guard` checks. It records itself.
+        // `Guard` checks it as a write to every key. The method records the command itself.
         FlushKeyspace: Clients, Request, Other, unary(Api::flush_keyspace);
         SampleKeys: Clients, Request, Other, unary(Api::sample_keys);
         SetLimits: Admins, Request, Other,
@@ -206,8 +206,9 @@ impl Method {
         matches!(self.row().metrics.kind, RequestKind::Read | RequestKind::Write)
     }
 
-    /// Notes what a call tells about its client, for the case that the node is cut off. Any read
-    /// may be `local`, so only a failure shows that the client needs a quorum.
+    /// Records whether a finished call shows that its client needs a quorum. A node that loses its
+    /// quorum disconnects such clients, so that they try another node. Any read may be `local`, so
+    /// only a watch or a failed call shows the need.
     pub(super) fn note_needs(self, connection: &Connection, code: Code, begun: Instant) {
         let has_failed = matches!(
             code,
@@ -221,7 +222,8 @@ impl Method {
         }
     }
 
-    /// Whether only applications need it. Others also work on a port that is at its limit.
+    /// Whether the method is refused on a connection beyond the port's limit. The methods for
+    /// operators work on such a connection too.
     pub(super) fn needs_place(self) -> bool {
         ["larder.v1.Cache/", "larder.v1.Locks/"].iter().any(|start| self.path().starts_with(start))
     }

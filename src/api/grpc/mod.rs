@@ -7,9 +7,9 @@
 //! 3. `requests` reads the messages. `unary` and `streams` write the responses, large ones in
 //!    `pieces`.
 //! 4. `convert` turns the message into a request of the [`service`](crate::service), or refuses it.
-//! 5. The methods call the service: `cache`, `keyspaces`, `cluster`, and the streams `scan`,
-//!    `pipeline`, `events` and `backup`. `context` is what they share. `relay` passes on a
-//!    stream that the service has opened at another node.
+//! 5. The methods call the service: `cache`, `locks`, `keyspaces`, `cluster`, `shards`, `sessions`,
+//!    and the streams `scan`, `watch`, `pipeline`, `events` and `backup`. `context` has their
+//!    shared state. `relay` forwards a stream that the service has opened at another node.
 //! 6. `convert` turns the outcome into a message, and `errors` an error into a status.
 //!
 //! # Invariants
@@ -90,8 +90,8 @@ pub struct Deps {
     pub admission: Arc<Admission>,
     /// TLS; `None` for plain text only.
     pub tls: Option<PortTls>,
-    /// The rights of clients.
+    /// The permissions of clients.
     pub access: Arc<Access>,
-    /// The keyspaces of the settings.
+    /// The keyspaces that the node's configuration declares.
     pub declared: Vec<DeclaredKeyspace>,
 }

@@ -1,4 +1,8 @@
-//! Streams of large answers, each of which waits until the response budget has room for it.
+//! `Caller`, the client of one call, and backpressure on the responses to that client.
+//!
+//! The response budget bounds the memory of responses that clients have not read yet. A large
+//! response therefore waits for a `ResponsePermit`, and holds it until the response is written to
+//! the socket. `Paced` and `Pacer` apply this rule to each message (*answer*) of a stream.
 
 use std::{
     pin::Pin,
@@ -46,8 +50,8 @@ impl StreamPermits {
         permits.lock().extend(permit);
     }
 
-    /// The permits of all answers since the last call. Their data must keep them until they are
-    /// written to the socket: the transport takes the next answer before that.
+    /// Takes the permits that were kept since the last `take`. The encoded frames must hold them,
+    /// because the transport asks for the next answer before it has written these frames.
     pub(super) fn take(&self) -> Vec<ResponsePermit> {
         self.0.as_ref().map(|permits| std::mem::take(&mut *permits.lock())).unwrap_or_default()
     }
@@ -65,11 +69,12 @@ impl Caller {
         Ctx { role, from, takes_large_values: self.takes_large_values, ..Ctx::within(timeout) }
     }
 
-    /// Returns once a stream must end, with the reason: the server stops or is cut off, or the
-    /// proof that the client has shown is gone.
+    /// Returns once a stream must end, with the reason: the server stops, the node has lost its
+    /// quorum, or the client's credentials are no longer valid.
     pub(super) fn ended(&self) -> BoxFuture<'static, Error> {
         // A child token has a lock that no other stream uses.
         let stopping = self.api.stopping.child_token();
+        // The validity of the login, not a Raft term.
         let term = self.api.access.term(self.login);
         let connection = Arc::clone(&self.connection);
         async move {
@@ -137,14 +142,15 @@ impl<A> Pacer<A> {
         Self { caller, waiting: None }
     }
 
-    /// The answer that has waited; `None` if there is none.
+    /// Returns the waiting answer once it has its permit; `None` if no answer waits.
     pub(super) fn poll_waiting(&mut self, cx: &mut Context<'_>) -> Poll<Option<A>> {
         let Some((_, permit)) = &mut self.waiting else { return Poll::Ready(None) };
         self.caller.permits.keep(ready!(permit.poll_unpin(cx)));
         Poll::Ready(self.waiting.take().map(|(answer, _)| answer))
     }
 
-    /// Returns the answer, or keeps it for [`Self::poll_waiting`].
+    /// Returns the answer if it needs no permit, or gets one at once. Otherwise keeps the answer
+    /// for [`Self::poll_waiting`].
     pub(super) fn admit(&mut self, answer: A, cx: &mut Context<'_>) -> Poll<Option<A>>
     where
         A: Message,

@@ -1,7 +1,9 @@
-//! A large response, which is framed while it is sent.
+//! Encodes gRPC responses, and large ones without copying their values.
 //!
-//! prost encodes a message into one buffer, and so copies its values. Here the values stay in the
-//! memory of the state. Each follows the other fields of its message, which protobuf allows.
+//! prost encodes a message into one buffer, and so copies its values. `MessageFrames` instead
+//! encodes a message as a list of *pieces*. A piece is either encoded fields, or a value that
+//! shares its memory with the state. Each value follows the other fields of its message, which
+//! protobuf allows. Small pieces are joined into frames only while the response is sent.
 
 use std::{any::Any, collections::VecDeque, mem::take};
 
@@ -29,6 +31,7 @@ pub(super) fn append(data: &mut BytesMut, message: &impl Message, length: usize)
     put_fields(data, message);
 }
 
+/// Writes gRPC's message prefix: 0 for "not compressed", and the length.
 fn put_prefix(data: &mut BytesMut, length: usize) {
     data.put_u8(0);
     data.put_u32(length as u32);
@@ -40,9 +43,10 @@ fn put_fields(data: &mut BytesMut, message: &impl Message) {
 
 /// The frames of a message.
 pub(super) struct MessageFrames {
+    /// The pieces that have not been sent.
     rest: VecDeque<Bytes>,
-    /// The last frame keeps these until it is written to the socket. So the client has one turn for
-    /// the whole message.
+    /// The permits for the message's memory, and the guard by which the node detects a client that
+    /// does not read. The last frame holds them until it is written to the socket.
     held: Option<(Vec<ResponsePermit>, ClientsTurn)>,
 }
 
@@ -68,6 +72,7 @@ impl MessageFrames {
         self.rest.is_empty()
     }
 
+    /// Takes the next piece, or joins as many pieces as fit into `FRAME_BYTES`.
     pub(super) fn next_frame(&mut self) -> Bytes {
         let (mut count, mut bytes) = (0, 0);
         while let Some(piece) = self.rest.get(count).filter(|one| bytes + one.len() <= FRAME_BYTES)
@@ -88,8 +93,11 @@ impl MessageFrames {
     }
 }
 
+/// Encodes a message as pieces.
 struct Encoder {
+    /// The finished pieces.
     done: Vec<Bytes>,
+    /// The piece that is being written.
     tail: BytesMut,
 }
 
@@ -104,6 +112,7 @@ impl Encoder {
             || self.share::<pb::WatchResponse>(message)
     }
 
+    /// Encodes the message if its type is `M`, and returns whether it is.
     fn share<M: HasValues + Default + 'static>(&mut self, message: &mut dyn Any) -> bool {
         message.downcast_mut::<M>().map(|message| take(message).put(self)).is_some()
     }
@@ -119,7 +128,7 @@ impl Encoder {
         encode_varint(length as u64, &mut self.tail);
     }
 
-    /// Encodes the other fields of a message, and then its value.
+    /// Encodes `others`, a message without its value, and then the value as field `number`.
     fn value(&mut self, others: &impl Message, number: u32, value: Bytes) {
         put_fields(&mut self.tail, others);
         if value.is_empty() {
@@ -133,7 +142,7 @@ impl Encoder {
         self.done.push(value);
     }
 
-    /// The same for the messages of a field.
+    /// Encodes `others`, and then each of `messages` as field `number`.
     fn nested<M: HasValues>(
         &mut self,
         others: &impl Message,
@@ -150,6 +159,7 @@ impl Encoder {
 
 /// A message that contains stored values. The numbers are those of their fields in the protos.
 trait HasValues: Message {
+    /// Encodes the message, with each long value as a piece of its own.
     fn put(self, out: &mut Encoder);
 }
 
@@ -164,6 +174,7 @@ macro_rules! has_values {
     )+};
 }
 
+// Each row: the field with the values, its number, and the method of `Encoder` that writes it.
 has_values! {
     GetResponse.value = 3: value;
     Entry.value = 2: value;

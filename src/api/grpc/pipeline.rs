@@ -6,6 +6,10 @@
 //! run is in progress the queue grows, so the next run has more operations. The busier the stream,
 //! the more operations share a log entry.
 //!
+//! An operation passes through four queues of `State`: `received`, then `queue` once it is
+//! *accepted* within the stream's limits, then `running`, then `answers`. The transport (HTTP/2)
+//! drives all of this by polling for the next response.
+//!
 //! # Invariants
 //! * A run starts only after the one before is done. Two writes in flight at once could change
 //!   their order when leadership changes: the first may be refused and retried after the second.
@@ -143,8 +147,10 @@ impl Drop for Pipeline {
     }
 }
 
+/// The state of one stream, with its operations from their arrival to their response.
 struct State {
     api: Arc<Api>,
+    /// The client's role and address. Each run gets a timeout of its own.
     caller: Ctx,
     /// The span of the call.
     parents: Parents,
@@ -157,32 +163,36 @@ struct State {
     /// Returns why no more may be read. Polled for every message.
     must_end: BoxFuture<'static, Error>,
     input: Input,
+    /// The id of the last received operation. Ids must increase.
     last_id: Option<u64>,
     /// Received operations that wait to be accepted: at most one, unless `ahead` reads.
     received: VecDeque<(Ticket, Operation)>,
-    /// The memory that they take.
+    /// The memory that `received` takes.
     received_bytes: usize,
-    /// For the memory of those that `ahead` has read.
+    /// Covers `received_bytes` in the response budget while `ahead` reads.
     ahead_permit: Option<ResponsePermit>,
     /// Accepted operations that have not started.
     queue: VecDeque<(Ticket, Operation)>,
     /// All accepted operations without a response.
     accepted: Load,
-    /// The limit of its operations, as of the last run.
+    /// The most operations in `accepted`. Adjusted after each run.
     depth: usize,
+    /// The run in progress.
     run: Option<BoxFuture<'static, RunDone>>,
     /// The operations of `run` and `deferred`, in order.
     running: VecDeque<Ticket>,
-    /// What was left of the last run.
+    /// The operations that a run has postponed. They run before those of `queue`.
     deferred: VecDeque<RequestBatch>,
     /// The revision of the stream's last write.
     written: u64,
+    /// The responses that the transport has not taken yet.
     answers: VecDeque<(Ticket, Answer)>,
     /// Bytes of values in `answers`.
     answer_bytes: usize,
     /// How often the transport has asked for a response.
     polls: u64,
-    /// Whether it got one, and has not asked again. Otherwise it is woken when there is one.
+    /// Whether the transport may be blocked on sending responses. If not, it waits for the next
+    /// response, and `ahead` need not read.
     is_blocked: bool,
     /// Whether the last poll has returned a response.
     has_answered: bool,
@@ -226,7 +236,8 @@ struct Ticket {
     method: Method,
     begun: Instant,
     load: Load,
-    /// Until the operation has run. The first few small ones of a stream need none.
+    /// The operation's part of the request budget, until it has run. The first few small operations
+    /// of a stream need none.
     memory: Option<RequestMemory>,
 }
 
@@ -253,6 +264,8 @@ impl State {
         }
     }
 
+    /// Decodes and checks a message, and appends its operation to `received`. An unreadable
+    /// message, a passed deadline or an id out of order ends the input.
     fn receive(&mut self, Received { message, memory }: Received) {
         let request: pb::PipelineRequest = match parts::decode(message) {
             Ok(request) => request,
@@ -290,6 +303,7 @@ impl State {
         while let Some((mut ticket, operation)) = self.received.pop_front() {
             let load = ticket.load;
             let budget = &self.api.admission.request_bytes;
+            // Small operations need no request memory singly, but do once they add up.
             let fits = self.accepted.has_room_for(load, self.depth)
                 && (ticket.memory.is_some()
                     || self.accepted == Load::default()
@@ -318,8 +332,8 @@ impl State {
 
     /// Starts the next run if none is in progress, and drives it. Ready when a run is done.
     fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // While many responses are pending, more operations arrive with each one sent. Waiting for
-        // them makes one command of many.
+        // While many responses are pending, each sent response lets another operation in. Waiting
+        // for those operations makes the next run larger.
         let enough = !self.deferred.is_empty() || self.queue.len() >= self.answers.len();
         if self.run.is_none() && enough && self.answer_bytes < MAX_ANSWER_BYTES {
             self.run = self.next_run();
@@ -408,6 +422,8 @@ impl State {
         group
     }
 
+    /// The context of a run: the default timeout, or the time until the stream's deadline if that
+    /// is shorter.
     fn ctx(&self) -> Ctx {
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let timeout = left.unwrap_or(Duration::MAX).min(Ctx::DEFAULT_TIMEOUT);
@@ -436,7 +452,8 @@ impl Stream for Pipeline {
         let mut state = self.state.lock();
         state.polls += 1;
         let next = state.poll_next(cx);
-        // The transport asks for more before it sends a frame, and may then block on that frame.
+        // The transport collects responses until it gets `Pending`, and may then block on sending
+        // their frame. So this stream wakes it: only another poll shows that it is not blocked.
         let ends_frame =
             std::mem::replace(&mut state.has_answered, next.is_ready()) && next.is_pending();
         state.is_blocked = next.is_ready() || ends_frame;

@@ -1,4 +1,8 @@
-//! Turns a stream that the owner of a keyspace makes into responses of this node.
+//! Relays a stream, such as a scan, from the shard that owns its keyspace to this node's client.
+//!
+//! The owner sees only this node, so this node checks the client's permissions: at the start, and
+//! before each response. Each response gets this node's header, with the owner's revision and
+//! clock.
 
 use std::str::FromStr;
 
@@ -21,12 +25,12 @@ use crate::{
 };
 
 impl Caller {
-    /// Whether it is a node of another shard.
+    /// Whether the caller is a node of another shard.
     pub(super) fn is_node(&self) -> bool {
         self.login.role == RoleId::NODE
     }
 
-    /// The partitions that a node of another shard asks for. Those of a client are ignored.
+    /// The partitions that a node of another shard names in its header. A client's is ignored.
     pub(super) fn partitions<T: FromStr>(&self, metadata: &MetadataMap) -> Result<Option<T>> {
         let header = metadata.get(PARTITIONS_HEADER).filter(|_| self.is_node());
         let parsed = header.map(|header| header.to_str().ok()?.parse().ok());
@@ -35,7 +39,8 @@ impl Caller {
         parsed.map(|parsed| parsed.ok_or_else(unreadable)).transpose()
     }
 
-    /// Has the owner make a stream of the keys in `range`. `None` if routing must begin again.
+    /// Sends `request` to the owner, and returns its responses. The caller must be allowed to read
+    /// `range`. The stream holds the result of `permit`. `None` if routing must begin again.
     pub(super) async fn relay<Q: Forwarded>(
         &self,
         owner: Owner,
@@ -64,7 +69,7 @@ impl Caller {
                 }),
                 error = &mut ended => Err(api.status(&error)),
             };
-            // The caller may have lost its rights since.
+            // The caller may have lost its permission since the stream began.
             let allowed = api.frontend.check_range(&range.keyspace, range.keys.extent(), ctx).await;
             let status = match (next, allowed) {
                 (Ok((mut answer, memory)), Ok(())) => {

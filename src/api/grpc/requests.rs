@@ -1,7 +1,9 @@
-//! Reads the messages of a request.
+//! Reads the gRPC messages of a request body, within the node's memory for requests.
 //!
-//! A large message arrives in borrowed memory, or else waits for its memory as soon as its prefix
-//! has arrived. Each message has its own buffer, so an idle stream has none.
+//! A large message needs a part of the request budget before it runs. If the node can lend free
+//! memory (a `Loan`), the message first arrives and then waits for the budget. Otherwise it waits
+//! as soon as its length prefix has arrived, and the rest stays with the client. Each message has
+//! its own buffer, so an idle stream has none.
 
 use std::{future::poll_fn, io::Read, time::Duration};
 
@@ -31,14 +33,17 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A message that is not decoded yet.
 pub(super) struct Received {
     pub(super) message: Bytes,
+    /// Its part of the request budget. A small message usually needs none.
     pub(super) memory: Option<RequestMemory>,
 }
 
+/// Splits a request body into messages.
 pub(super) struct Requests {
     body: RequestBody,
     /// The rest of the last frame.
     data: Bytes,
     is_gzip: bool,
+    /// False if the body must have exactly one message.
     is_stream: bool,
     /// Whether the message is so long that it only needs progress, as on a stream.
     has_large_value: bool,
@@ -46,7 +51,8 @@ pub(super) struct Requests {
     loan: Option<Loan>,
     /// How much longer the message may wait for memory.
     patience: Duration,
-    /// Set while the client must go on, with the time since when.
+    /// Set while the node waits for the client's data: since when, and the guard by which the node
+    /// detects a stalled client.
     turn: Option<(Instant, ClientsTurn)>,
 }
 
@@ -67,7 +73,8 @@ impl Requests {
         }
     }
 
-    /// The only message. A wait for memory takes up to half of `timeout`, and is deducted from it.
+    /// Reads a body with exactly one message. A wait for memory takes up to half of `timeout`, and
+    /// is deducted from it.
     pub(super) async fn only(
         &mut self,
         caller: &Caller,
@@ -91,6 +98,7 @@ impl Requests {
         received
     }
 
+    /// Reads and decompresses one message, and reserves its memory. `None` at the end of the body.
     async fn read(&mut self, caller: &Caller) -> Result<Option<Received>> {
         if !self.fill(caller, !self.is_stream).await? {
             return Ok(None);
@@ -106,6 +114,8 @@ impl Requests {
         let Admission { request_bytes: budget, backlog, .. } = &*caller.api.admission;
         let (connection, address) = (&caller.connection, caller.connection.address().ip());
         let (is_large, mut memory) = (RequestBudget::is_needed(length), None);
+        // Load shedding: refuse a large single request at once if the backlog of its address would
+        // probably take more than half of the time that it may wait.
         let has_deadline = is_large && !self.is_stream;
         if has_deadline
             && budget.has_queue()
@@ -116,6 +126,7 @@ impl Requests {
             return Err(budget.refusal());
         }
         let pending = has_deadline.then(|| backlog.join(length, address));
+        // Without a loan, the message needs its memory before it arrives. With one, afterwards.
         if memory.is_none() && !(is_large && connection.resize_loan(&mut self.loan, length)) {
             self.reserve(caller, &mut memory, length).await?;
         }
@@ -133,6 +144,7 @@ impl Requests {
         Ok(Some(Received { message, memory }))
     }
 
+    /// Waits until `memory` covers `bytes` of the request budget, if a message of that size counts.
     async fn reserve(
         &mut self,
         caller: &Caller,
@@ -144,7 +156,8 @@ impl Requests {
             && !budget.try_reserve_any(memory, bytes, connection)
         {
             self.turn = None;
-            // A stream with unread responses is not polled, but its place in the queue gets memory.
+            // The connection counts as a holder of memory already: the budget grants the memory
+            // even to a stream that is not polled, because its responses are unread.
             let _held = connection.hold_request();
             let (begun, _paused) = (Instant::now(), self.body.pause());
             Box::pin(budget.reserve(memory, bytes, connection, self.patience)).await?;
@@ -170,7 +183,8 @@ impl Requests {
         Ok(joined.freeze())
     }
 
-    /// Waits for data; false at the end of the body. If they are due, the wait has a time limit.
+    /// Waits until `data` is not empty; false at the end of the body. `are_due` says that the
+    /// client owes more data, so that `ARRIVAL_TIMEOUT` applies.
     async fn fill(&mut self, caller: &Caller, are_due: bool) -> Result<bool> {
         while self.data.is_empty() {
             if self.body.is_end_stream() {
@@ -192,6 +206,7 @@ impl Requests {
             };
             let Some(data) = data.map_err(|error| self.broken(&error))? else { return Ok(false) };
             self.data = data;
+            // For a message on loan, any progress restarts the timeout.
             self.turn.take_if(|_| self.loan.is_some());
         }
         Ok(true)
@@ -213,7 +228,7 @@ impl Requests {
         compressed: &[u8],
         memory: &mut Option<RequestMemory>,
     ) -> Result<Bytes> {
-        /// Other requests have their turn after so many bytes.
+        /// The task yields after each slice of this many decompressed bytes.
         const SLICE_BYTES: usize = 64 * 1024;
         let (mut decoder, mut message) = (GzDecoder::new(compressed), Vec::new());
         loop {
@@ -233,6 +248,7 @@ impl Requests {
     }
 }
 
+/// Refuses a message that is too long. A cluster that allows large values has a higher limit.
 fn check_length(caller: &Caller, bytes: usize) -> Result<()> {
     if bytes <= MAX_REQUEST_BYTES {
         return Ok(());

@@ -1,7 +1,7 @@
-//! Who calls, and whether the caller may call a method.
+//! Authenticates a gRPC request, and checks that its caller may call the method.
 //!
-//! [`Guard`](crate::service::Guard) checks the rights to data. Both checks come before a request
-//! has any effect, and this one before its message is read.
+//! Both happen before the request's message is read. Later, but before the request has any effect,
+//! [`Guard`](crate::service::Guard) checks the permissions on its keys.
 
 use hyper::{HeaderMap, header::AUTHORIZATION};
 
@@ -14,7 +14,8 @@ use crate::{
 };
 
 impl Api {
-    /// What a request's sender has proved.
+    /// Authenticates the sender: a client by its bearer token, or a node of another shard, whose
+    /// request has `SHARD_HEADER`.
     ///
     /// # Errors
     /// `Unauthenticated` without a valid token, or if an administrator's token came over a network
@@ -38,7 +39,7 @@ impl Caller {
     /// Checks that the caller may call a method.
     ///
     /// # Errors
-    /// `PermissionDenied`.
+    /// `PermissionDenied`, or `ResourceExhausted` if the connection is beyond the port's limit.
     pub(super) fn authorize(&self, method: Method) -> Result<()> {
         if method.needs_place() && !self.is_node() && !self.connection.is_admitted() {
             return Err(self.turn_away());
@@ -56,6 +57,7 @@ impl Caller {
         )))
     }
 
+    /// Ends a connection beyond the port's limit, and returns the error for its call.
     fn turn_away(&self) -> Error {
         self.connection.turn_away();
         self.api.metrics.refused_at(Limit::Connections);

@@ -1,4 +1,12 @@
 //! Scan: a stream of chunks. The service reads a chunk when HTTP/2 has room for it.
+//!
+//! A scan takes one of three paths:
+//! - This shard has the keyspace: `ScanStream` reads a view of it.
+//! - Another shard has the keyspace: this node relays that shard's stream.
+//! - The keyspace is spread: `MergedAnswers` merges one *piece* from each owner, a scan of that
+//!   owner's partitions. `start_piece` serves a piece to a node of another shard.
+//!
+//! If the client asks for a page, the last response has the token for the next page.
 
 use std::{
     pin::Pin,
@@ -58,7 +66,7 @@ impl Routable for ScanCall<'_> {
         start_here(self.caller, self.request, self.ctx.remaining(self.begun)).await
     }
 
-    /// A node that relays the stream looks for the owner itself.
+    /// A call from another shard is not forwarded again: that node finds the owner itself.
     fn is_forwardable(&self) -> bool {
         !self.caller.is_node()
     }
@@ -83,6 +91,7 @@ async fn start_here(caller: &Caller, request: &pb::ScanRequest, ctx: Ctx) -> Res
     let (page_of, elements) = (page.then_some(hash), scan.elements);
     let has_slot_rule =
         api.frontend.partition_map(&scan.keyspace).is_some_and(|map| map.has_slot_rule());
+    // The scan of this shard alone; `None` if the keyspace is spread, and needs a merged scan.
     let here = match token.clone() {
         Some(token) if token.is_of_spread() => None,
         Some(PageToken { point, after, .. }) => {
@@ -128,10 +137,11 @@ async fn start_piece(
 /// The entries of a scan of this shard.
 struct Chunks {
     scan: RunningScan,
-    /// Whether the client asked for them.
+    /// Whether the client asked for the elements of collections.
     elements: bool,
     /// Whether it is a piece of a merged scan, which may end before some of these entries.
     is_piece: bool,
+    /// The time from which remaining TTLs count.
     ttl_clock: UnixMillis,
 }
 
@@ -151,6 +161,7 @@ impl Chunks {
         }
         match convert::value_or_hash(value, value_type) {
             Ok((value, hash)) => Ok(pb::Entry { value, hash, ..entry }),
+            // Empty `elements` mark the collection. The merged scan fails only if it gets this far.
             Err(_) if self.is_piece => {
                 Ok(pb::Entry { elements: Some(Default::default()), ..entry })
             }
@@ -236,7 +247,7 @@ impl Answers for MergedAnswers {
     }
 }
 
-/// The response stream.
+/// The responses of a scan of this shard. Counts the call in the metrics when it is dropped.
 struct ScanStream {
     chunks: Chunks,
     /// The scan's hash if the client asked for one page, for the token of the next.

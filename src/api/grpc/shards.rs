@@ -37,13 +37,14 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::ListShardsResponse> {
         let placement = self.placement()?;
+        // Refreshes the reports of the other shards, without their read counters.
         placement.router().ask_all(false, ctx).await;
         let sees_keys = self.access.allows_all(ctx.role);
         let shown = |one: ShardStatus| {
             let one = one.seen_by(|name| self.access.sees(ctx.role, name));
             shard(if sees_keys { one } else { one.without_keys() })
         };
-        // The progress first, so that the partitions are at least as far.
+        // The progress is read before the statuses, so that it is never ahead of their partitions.
         let spread = placement.spread_progress().into_iter();
         let spread = spread.filter(|one| self.access.sees(ctx.role, &one.name));
         let spread = spread.map(|one| progress(if sees_keys { one } else { one.without_keys() }));
@@ -78,6 +79,8 @@ impl Api {
         let id = self.frontend.created_keyspace(&keyspace, ctx).await?;
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         let mut options = SpreadOptions { cross_slot: 0, splits_multi: request.split_multi };
+        // A spread keyspace refuses cross-slot requests. So the spread does not begin if any node
+        // has counted such a request, unless the operator forces it.
         if !request.force {
             let (here, elsewhere) =
                 tokio::join!(self.cluster.reads(ctx), placement.router().ask_all(true, ctx));
@@ -86,7 +89,7 @@ impl Api {
         placement.spread_keyspace(id, name, options, ctx.remaining(begun)).await?;
         placement.router().ask_all(false, ctx.remaining(begun)).await;
         let found = placement.spread_progress().into_iter().find(|one| one.name == name);
-        // Its shard has the request, even if it has not answered since.
+        // The owner has committed the request, even if no report shows it yet.
         let found =
             found.unwrap_or_else(|| SpreadProgress { name: name.into(), ..Default::default() });
         let progress = Some(progress(found));

@@ -1,4 +1,7 @@
-//! Methods that answer with a stream.
+//! The shared parts of the methods that respond with a stream.
+//!
+//! `Encoded` is the HTTP/2 body: it encodes the messages into frames, and ends with the status in
+//! the trailers. `Answers` lets a method produce its messages with an `async fn`.
 
 use std::{
     pin::Pin,
@@ -26,7 +29,7 @@ use crate::{admission::ResponsePermit, error::Result};
 /// Messages that are ready share a frame until it has this size.
 const FRAME_BYTES: usize = 16 * 1024;
 
-/// Checks the request and returns the stream. It is the whole method.
+/// A method with a response stream: checks the request, and returns the stream.
 pub(super) type Start<Q, F> = fn(Caller, Request<Q>) -> F;
 
 /// The body of a stream. Unlike tonic's, it keeps no buffer between two frames.
@@ -37,6 +40,7 @@ pub(super) struct Encoded<S> {
     caller: Caller,
 }
 
+/// What the body sends next.
 enum Phase<S> {
     Messages(Pin<Box<S>>),
     Trailers(Status),
@@ -48,7 +52,8 @@ impl<A: Message + 'static, S: Stream<Item = Result<A, Status>>> Encoded<S> {
         Self { phase: Phase::Messages(Box::pin(messages)), pieces: None, caller }
     }
 
-    /// The next data that are ready.
+    /// The next frame: the small messages that are ready, or a part of a large message. `None` if
+    /// no message is ready.
     fn next_data(&mut self, cx: &mut Context<'_>) -> Option<Bytes> {
         let (Self { phase, pieces, caller }, mut data) = (self, BytesMut::new());
         while pieces.is_none()
@@ -111,7 +116,7 @@ pub(super) trait Answers: Send + 'static {
 }
 
 impl Caller {
-    /// The stream of these answers. It ends with the first error, and when the caller must go.
+    /// The stream of these answers. It ends with the first error, or with that of `ended`.
     pub(super) fn stream<S: Answers>(&self, answers: S) -> AnswerStream<S::Answer> {
         let state = Some((answers, self.ended(), self.api.clone()));
         unfold(state, |state| async move {

@@ -40,7 +40,8 @@ pub(super) type Answer = (Code, Response<Reply>);
 /// Reads the request, calls `method`, and makes the response. Without a permit, the call also works
 /// on an overloaded node.
 ///
-/// This code exists once for each method, so whatever does not depend on the messages is elsewhere.
+/// This function is compiled once for each method, so the code that needs no message type is in
+/// other functions.
 pub(super) async fn call<Q, A, F>(
     caller: Caller,
     request: Request<RequestBody>,
@@ -59,7 +60,7 @@ where
     match done.await {
         Ok(answer) => {
             let length = answer.encoded_len();
-            // A client that does not read its answers gets no more.
+            // A large response waits for the response budget, which bounds the unread responses.
             let reply = if let Some(permit) = caller.reserve(length).await {
                 let turn = caller.connection.wait();
                 Reply::MessageFrames(MessageFrames::new(
@@ -91,6 +92,7 @@ struct Arrived {
     _permit: Option<RequestPermit>,
 }
 
+/// Reads the request's message, and then takes a permit for a request in flight.
 async fn arrive(
     caller: &Caller,
     request: Request<RequestBody>,
@@ -102,7 +104,7 @@ async fn arrive(
     let mut ctx = caller.ctx(&metadata)?;
     let Received { message, memory } =
         Requests::new(body, &metadata).only(caller, &mut ctx.timeout).await?;
-    // Only now: a client that withholds the rest of its requests takes no place from others.
+    // The permit comes last, so that a client that withholds its message holds none.
     let permit = needs_permit.then(|| api.admission.request(connection)).transpose()?;
     Ok(Arrived { message, ctx, _memory: memory, _permit: permit })
 }
@@ -124,7 +126,8 @@ pub(super) enum Reply {
     Trailers,
     /// Everything has been sent.
     End,
-    /// A stream, with the place that it takes, or an error.
+    /// A stream or an error. Until it is dropped, a stream counts toward the limits of its client's
+    /// address and connection through `_place`.
     Tonic { body: Body, _place: Option<(AddressPlace, Option<StreamPlace>)> },
 }
 

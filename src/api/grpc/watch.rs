@@ -57,7 +57,8 @@ impl Routable for WatchCall<'_> {
         start_here(caller, request.clone(), ctx.remaining(begun), ctx).await
     }
 
-    /// Only the present entries need a view. A node that relays looks for the owner itself.
+    /// Only a watch with `present` is relayed, because its scan needs a view on the owner. A call
+    /// from another shard is not forwarded again: that node finds the owner itself.
     fn is_forwardable(&self) -> bool {
         self.request.present && !self.request.ranges.is_empty() && !self.caller.is_node()
     }
@@ -70,7 +71,8 @@ impl Routable for WatchCall<'_> {
     }
 }
 
-/// `first` is the context for the present entries, and `ctx` that for each look for changes.
+/// Starts a watch on this node. `first` is the context for the scan of the present entries, and
+/// `ctx` that for each poll for changes.
 async fn start_here(
     caller: &Caller,
     request: pb::WatchRequest,
@@ -93,7 +95,8 @@ async fn start_here(
     let names: Vec<_> = ranges.iter().map(name).collect();
     let scan = match &ranges[..] {
         [range] if present => match scan(caller, range, keys_only, first).await {
-            // The keyspace is spread, and the watch says what is wrong with its range.
+            // The range has several partitions of a spread keyspace. Starting a watch gives the
+            // error that explains this.
             Err(refusal) if refusal.apart().is_some() => {
                 let watch = Watch { ranges, ..Watch::default() };
                 return Err(api.frontend.watch(watch, first).await.err().unwrap_or(refusal));
@@ -106,10 +109,12 @@ async fn start_here(
         Some((scan, _)) => Some(Position::after(scan.point().revision)),
         None => after.filter(|_| !planted::has(Bug::IgnoredResume)).map(Position::from),
     };
+    // A position from an earlier response has an origin, so its `keyspaces` is not 0.
     let is_resumed = after.is_some_and(|after| after.keyspaces != 0);
     let watch = Watch { ranges, after: position, is_resumed, report_ms };
     let watch = api.frontend.watch(watch, ctx).await;
-    // Another cluster may also lack the keyspace, or the revision.
+    // A position from another cluster is reported before the watch's own error, which may only be
+    // its consequence: a missing keyspace or revision.
     let origin = Origin::of_cluster(&api.cluster_id());
     origin.check(after)?;
     let watch = watch?;
@@ -151,10 +156,16 @@ struct WatchAnswers {
     watch: RunningWatch,
     /// The name of each range's keyspace.
     names: Vec<String>,
+    /// The cluster and the keyspaces, which each position names.
     origin: Origin,
+    /// Whether a change also has the key's previous value.
     previous: bool,
     keys_only: bool,
+    /// Whether collections are reported, without their elements. If not, they look like missing
+    /// keys.
     collections: bool,
+    /// Whether the first response with changes was requested. Only later ones end at the
+    /// connection's maximum age.
     has_begun: bool,
     _permit: Permit,
 }
@@ -216,7 +227,7 @@ impl WatchAnswers {
         loop {
             let before = self.watch.position();
             let changes = self.watch.next().await?;
-            // The deleted keys are not listed, so the client must begin with the present ones.
+            // A large flush does not list its keys, so the client must read the present ones again.
             if changes.changes.iter().any(|change| change.cause() == Cause::Cleared) {
                 return Err(Error::Compacted { oldest: changes.position.revision });
             }
@@ -260,7 +271,8 @@ impl WatchAnswers {
         }
     }
 
-    /// The change for the client; `None` if a later change of the same large hash follows.
+    /// The change for the client. `fields` are those of a large hash. Only the latest change of
+    /// such a hash has them, and an earlier change yields `None`.
     fn change(
         &self,
         change: &KeyChange,
@@ -272,7 +284,7 @@ impl WatchAnswers {
         if fields.is_none() && after.as_ref().is_some_and(is_large) {
             return None;
         }
-        // For a client that has not asked for collections, such a key is none.
+        // A client that has not asked for collections sees such a key as deleted.
         let is_collection = |value: &Versioned| value.value_type.has_elements();
         let after = after.map(|after| after.whole(fields));
         let after = after.filter(|after| self.collections || !is_collection(after));

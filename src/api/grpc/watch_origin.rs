@@ -3,8 +3,9 @@
 //! A revision alone means nothing in another cluster, or in a keyspace that was dropped and created
 //! again. A watch that went on there would miss that all keys are gone.
 //!
-//! `cluster` is a hash of the cluster's id. `keyspaces` is a hash of the watched names, followed by
-//! one of their ids. Both have 52 bits, because JavaScript clients may keep them as floats.
+//! `cluster` is a hash of the cluster's id. The upper half of `keyspaces` is a hash of the watched
+//! keyspaces' names, and the lower half a hash of their ids. Both fields have 52 bits, because
+//! JavaScript clients may keep them as floats. 0 means unknown.
 
 use std::collections::BTreeSet;
 
@@ -51,8 +52,8 @@ impl Origin {
         pb::WatchPosition { cluster: self.cluster, keyspaces: self.keyspaces, ..position.into() }
     }
 
-    /// Checks that a watch may continue after this position. One without an origin passes, and so
-    /// does one of a watch with other names.
+    /// Checks that a watch may continue after this position. A position without an origin passes.
+    /// The keyspaces' ids are compared only if the position is from a watch of the same names.
     pub(super) fn check(self, after: Option<pb::WatchPosition>) -> Result<()> {
         let pb::WatchPosition { cluster, keyspaces, .. } = after.unwrap_or_default();
         if cluster != 0 && self.cluster != 0 && cluster != self.cluster {

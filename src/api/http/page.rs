@@ -7,14 +7,14 @@
 //! | `/events.json` | the events of the last hour | administrators |
 //! | `/login` | asks for a token, and leads back to `/` | anyone |
 //!
-//! A browser shows a token only after it was asked for one. Where anyone may see the page, nothing
-//! else asks, so `/login` does.
+//! The token is the password of HTTP Basic authentication, which a browser sends only after a 401
+//! response. If anyone may see the page, no other path responds with 401, so `/login` does.
 //!
 //! # Invariants
 //! - Nothing shows a key or a value.
 //! - A browser runs only the script of this file, and loads nothing from elsewhere
 //!   ([`CONTENT_POLICY`]).
-//! - A stranger gets a refusal before the node does any work. Others cost little:
+//! - An unauthenticated client is refused before the node does any work. Others cost little:
 //!   [`Overview`] asks the members at most once a second for all pages together.
 //! - This port has no TLS. So an administrator's token is accepted only from the same machine, as
 //!   on the client port without TLS.
@@ -100,7 +100,7 @@ impl StatusPage {
             Err(refusal) => return secured(*refusal),
         };
         let is_admin = self.access.is_admin(role);
-        // Others have seen the page as who they are.
+        // A client that has sent a token is logged in already.
         let can_log_in = !is_admin && !request.headers().contains_key(AUTHORIZATION);
         secured(match request.uri().path() {
             "/status.json" => {
@@ -267,7 +267,7 @@ struct StatusJson {
     leader: Option<String>,
     /// Why there is no leader.
     leaderless: Option<String>,
-    /// Says that the cluster can go back to an earlier release, if it can.
+    /// A note that a rollback to an earlier release is possible, if it is.
     way_back: Option<String>,
     /// Whether a token may show more.
     can_log_in: bool,
@@ -288,6 +288,7 @@ struct MemberJson {
     /// Where other nodes reach it; empty if unknown.
     host: String,
     voter: bool,
+    /// Why the member has not answered, if it has not.
     silent: Option<String>,
     /// When it stopped answering, if that is known.
     stopped_ms: Option<u64>,
@@ -313,6 +314,7 @@ struct KeyspaceJson {
 #[derive(Serialize)]
 struct EventsJson {
     events: Vec<EventJson>,
+    /// The members that have not answered.
     silent: Vec<String>,
 }
 

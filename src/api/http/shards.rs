@@ -15,7 +15,7 @@ pub(super) fn sample(cluster: &dyn ClusterView) -> Option<ShardsSample> {
     }
     let up = shards.iter().map(|shard| (shard.number, shard.answers && shard.problem.is_none()));
     let mut sample = ShardsSample { own, up: up.collect(), moves: Vec::new() };
-    // The last word of a silent shard would show a move for ever.
+    // The last report of an unreachable shard would show its move for ever.
     let keyspaces = shards.into_iter().filter(|shard| shard.answers).flat_map(|s| s.keyspaces);
     for PlacedKeyspace { info, moving, partitions, .. } in keyspaces {
         let Some(moving) = moving else { continue };
@@ -40,6 +40,7 @@ pub(super) fn sample(cluster: &dyn ClusterView) -> Option<ShardsSample> {
 #[derive(Serialize)]
 pub(super) struct ShardJson {
     number: u32,
+    /// Whether the shard is reachable. If not, the other fields are from its last report.
     answers: bool,
     problem: Option<String>,
     nodes: usize,

@@ -1,4 +1,8 @@
 //! Fuzzes the parsers of RESP requests, of RDB payloads, and of commands that a node forwards.
+//!
+//! Each `Harness` has a function that makes valid inputs, and one that parses an input and returns
+//! whether it was accepted. The latter checks that the result survives a round trip, and `within`
+//! panics if a parser allocates more than the given bytes.
 
 use bytes::{Bytes, BytesMut};
 
@@ -56,17 +60,19 @@ fn parse(stream: &[u8], chunk: usize, is_stranger: bool) -> (Vec<Request>, Optio
 
 fn run_requests(mut input: &[u8]) -> bool {
     let [flags, chunk] = take(&mut input);
-    // A request of two bytes takes a list of four arguments. An announced length takes nothing.
+    // The worst case per byte: a request of two bytes allocates a list for four arguments. An
+    // announced length allocates nothing.
     let parse_in = |chunk| within(192 * input.len(), || parse(input, chunk, flags & 1 == 1));
     let whole = parse_in(usize::MAX);
     assert_eq!(whole, parse_in(chunk_bytes(chunk, input)));
+    // Encode the requests as arrays, and parse them again.
     let mut again = Vec::new();
     for request in &whole.0 {
         let Request::Command(words) = request else { return false };
         assert!(!words.is_empty());
         redis_request(&mut again, &words.iter().map(|word| &word[..]).collect::<Vec<_>>());
     }
-    // Many words of a line may be too large as an array.
+    // An inline command with many words may be too large as an array, and is then skipped.
     let (read, broken) = parse(&again, usize::MAX, false);
     assert_eq!((read.len(), broken), (whole.0.len(), None));
     for (read, written) in read.iter().zip(&whole.0) {
@@ -81,6 +87,7 @@ const MAX_VALUE_MEMORY: usize = 2 * MAX_STAGED_BYTES;
 const TRAILER: [u8; 10] = [9, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 /// The first byte of a string that is compressed with LZF.
 const LZF: u8 = 0xc3;
+/// The RDB type bytes of a string, and of the versions of a stream.
 const STRING: u8 = 0;
 const STREAMS: [u8; 5] = [15, 19, 21, 26, 27];
 
@@ -129,7 +136,7 @@ fn values() -> Vec<Vec<u8>> {
     encoded.chain(values_of_redis()).collect()
 }
 
-/// The encodings that Larder reads and never writes.
+/// Payloads in the encodings that Larder reads and never writes. Each begins with its RDB type.
 fn values_of_redis() -> Vec<Vec<u8>> {
     let packed =
         |head: usize, elements: &[u8]| string(&[&vec![0; head], elements, &[0xff]].concat());
@@ -175,6 +182,7 @@ fn values_of_redis() -> Vec<Vec<u8>> {
 }
 
 /// An upper bound of the bytes of a payload after decompression, by the lengths that it declares.
+/// One LZF back reference yields at most 264 bytes.
 fn declared_bytes(payload: &[u8]) -> usize {
     let length = |rest: &mut &[u8]| match take(rest) {
         [0x80] => u32::from_be_bytes(take(rest)) as usize,

@@ -21,7 +21,7 @@
 //! 2. `connection` reads a request, and finds its command in `commands::table`.
 //! 3. The command returns a plan. Most plans are operations of the [`service`](crate::service).
 //! 4. `connection::pipeline` executes neighbouring operations together. A read-modify-write goes to
-//!    the leader through `execution::remote`, or runs solo in `session::changes`.
+//!    the leader through `execution::remote`, or runs solo in `session::solo`.
 //! 5. `connection` writes the replies in the order of the requests.
 //!
 //! # Invariants

@@ -1,4 +1,7 @@
-//! The Redis port.
+//! Starts and runs the Redis server: the usual port, and the one for clients of Redis Cluster.
+//!
+//! `serve` builds the `Node`, which all connections share, registers the handlers for calls from
+//! other nodes, and then accepts connections and runs the node's background tasks.
 
 use std::{
     io,
@@ -125,6 +128,7 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
         has_begun: AtomicBool::new(false),
     };
     let node = Arc::new(node);
+    // The handlers for other nodes hold weak references, because the node owns `cluster`.
     let answering = Arc::downgrade(&node);
     node.cluster
         .on_redis(Box::new(move |from, words| answer_member(&*answering.upgrade()?, from, words)));
@@ -152,6 +156,7 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
         OptionFuture::from(served)
     };
     let topology = node.topology.as_ref().map(|topology| topology.follow(&*node.cluster));
+    // The background tasks never end. They are dropped once both ports have shut down.
     tokio::select! {
         _ = async { join!(serve(usual, Port::Usual), serve(of_cluster, Port::CLUSTER)) } => {}
         Some(()) = OptionFuture::from(topology) => {}
@@ -193,7 +198,8 @@ impl Protocol for Redis {
         connection::REFUSAL.as_bytes()
     }
 
-    /// It has no maximum age, and notices all other ends itself.
+    /// Does nothing: a Redis connection has no maximum age, and notices all other reasons to end
+    /// itself.
     fn finish(&self, _: Pin<&mut ServedConnection<'_>>) {}
 }
 
@@ -209,7 +215,8 @@ impl Future for ServedConnection<'_> {
     }
 }
 
-/// Answers what another member tells or asks. `None` if this release does not know it.
+/// Handles a message from the member `from`, by its first word. `None` if this node has no reply,
+/// for example because this release does not know the word.
 fn answer_member(node: &Node, from: u64, words: &[Bytes]) -> Option<Vec<Bytes>> {
     match &words.first()?[..] {
         SUBSCRIPTIONS => {

@@ -23,7 +23,9 @@ const ROUND: Duration = Duration::from_millis(20);
 /// How long the proposal may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns once the cluster is active. `prepare` proposes what else it needs before.
+/// Returns once the cluster is active. Runs on every node, but only the leader acts.
+///
+/// `prepare` proposes further settings that must precede activation: those of the shard.
 pub async fn run<F: Future<Output = Result<()>>>(node: Arc<Node>, prepare: impl Fn() -> F) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -1,5 +1,9 @@
 //! The adapters of bootstrap: the identity file as a [`BindingStore`], and the peer protocol and
-//! the bootstrap record as a [`SeedClient`].
+//! the bootstrap record as a [`SeedClient`]. Also the two entry points that run the driver with
+//! them: [`prepare`] and [`until_given_up`].
+//!
+//! The *bootstrap record* names the cluster that the seeds have bootstrapped before. It is a
+//! ConfigMap if the node uses the Kubernetes API, else a file.
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,8 +54,8 @@ impl RaftSeedClient {
         let Some(kubernetes) = self.replicas.kubernetes() else { return self.record_file.read() };
         match kubernetes.bootstrap_record().await {
             Ok(bootstrap_record) => Ok(bootstrap_record),
-            // Continue without the record. Then nothing keeps seeds that are all wiped from
-            // founding a second cluster while other members hold data, as documented.
+            // Continue without the record. If all seeds are wiped, they can then bootstrap a second
+            // cluster while other members still hold data.
             Err(error @ ApiError::Denied(_)) => {
                 tracing::warn!(
                     "cannot read the bootstrap record, so an earlier cluster goes unnoticed: \
@@ -129,8 +133,8 @@ pub fn prepare(
     )
 }
 
-/// Watches whether this founder's cluster can still be founded, while Raft runs. Returns only if it
-/// cannot and the founder holds none of its data.
+/// Returns once this founder must give up its cluster: all other founders are gone, and its log has
+/// only the first entry. Runs beside Raft, and never returns on any other node.
 pub async fn until_given_up(
     identity: Identity,
     peers: Arc<raft::Peers>,

@@ -6,6 +6,13 @@
 //! founders' incarnations ([`FoundingSet`]), so seeds that know the same incarnations agree on the
 //! same cluster.
 //!
+//! # Terms
+//! - A *seed* is a node that is configured to bootstrap the cluster. A *founder* is the incarnation
+//!   of a seed that is in the founding set, the first membership.
+//! - A node's *binding* is its durable state in the diagram below. A *bound* node is a member.
+//! - The *bootstrap record* names the cluster that the seeds have founded before. It is stored
+//!   outside the data directories, so it survives their loss.
+//!
 //! # Flow
 //! A seed asks the other seeds for their identity and binding, and passes the answers to
 //! [`decide`]. It makes the resulting step durable before other nodes can see it, then asks again.
@@ -284,6 +291,8 @@ fn all_others_are_gone(
         })
 }
 
+/// The next step of a node without a cluster. An existing cluster comes first: the node follows or
+/// joins it. Otherwise a seed promises the set of all seeds, and founds it once all have promised.
 fn decide_unbound(me: &SeedState, answers: &Answers, config: &SeedConfig) -> Step {
     let SeedConfig { seeds, others, bootstrap_record } = config;
     let not_me = |name: &&String| **name != me.name;
@@ -292,8 +301,8 @@ fn decide_unbound(me: &SeedState, answers: &Answers, config: &SeedConfig) -> Ste
     };
     let all = heard(seeds.iter().chain(others).filter(not_me).collect());
 
-    // One answer is enough: a seed binds itself only after every member of the set, this node
-    // included, has promised it.
+    // One bound founder is enough: a seed binds itself only after every member of the set, this
+    // node included, has promised it.
     if let Some(set) = all.iter().find_map(|answer| founded_with(me, answer)) {
         return Step::Follow(set.clone());
     }

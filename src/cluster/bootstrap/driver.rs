@@ -1,12 +1,16 @@
 //! The loop around the decisions of bootstrap: ask, decide, save, publish, repeat.
 //!
+//! A node's *binding* is its durable relation to a cluster: none, a promise to bootstrap one, or
+//! *bound* as a member. *Hello* is the peer call that returns a node's identity and binding. A
+//! *founder* is a seed in the cluster's first membership.
+//!
 //! # Flow
 //! [`Bootstrap::run`] starts once the node's identity is on disk and its peer port answers Hello.
 //! It ends when the node is bound, and then Raft starts. Until a founder's log reaches beyond the
 //! first entry, [`watch_founder`] keeps checking whether its cluster can still be founded.
 //!
 //! # Invariants
-//! - A step is on disk before [`Bootstrap::published`] shows it. Hello answers with nothing else.
+//! - A step is on disk before [`Bootstrap::published`] shows it. Hello returns only that value.
 //! - Each round asks the other nodes again, and a round ends when it changes the disk. So every
 //!   decision rests on questions that were asked after this node's last step.
 //! - A round sends one question to each other node, with a timeout.
@@ -88,7 +92,7 @@ impl Default for Options {
     }
 }
 
-/// The result for a node that is bound.
+/// What bootstrap hands over once the node is bound to a cluster.
 #[derive(Debug)]
 pub struct Bound<S> {
     /// Its cluster.
@@ -164,6 +168,8 @@ impl<S: BindingStore> Bootstrap<S> {
                 peers.others().await.into_iter().filter(|name| !seeds.contains(name)).collect();
             let mut config = SeedConfig { seeds: seeds.clone(), others, bootstrap_record: None };
             let (mut step, answers) = ask_round(&me, &config, &*peers, options).await;
+            // Only a step toward a new cluster needs the bootstrap record. Read the record now, and
+            // decide again with the same answers.
             if matches!(step, Step::Promise(_) | Step::Found(_)) {
                 match peers.bootstrap_record().await {
                     Ok(bootstrap_record) => config.bootstrap_record = bootstrap_record,
@@ -287,6 +293,7 @@ pub async fn watch_founder(
     }
 }
 
+/// This node's state, as input to `decide`.
 fn view(identity: Identity, holds_data: bool) -> SeedState {
     let Identity { name, incarnation, binding, .. } = identity;
     SeedState { name, incarnation, binding, holds_data }

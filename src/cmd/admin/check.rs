@@ -1,4 +1,8 @@
 //! `check`: verifies that the whole cluster works.
+//!
+//! A round (`look`) runs every check once, and each check gives a `Finding`. Rounds repeat until
+//! all checks pass or the timeout ends, and the last round is printed. A check returns the text of
+//! its finding: in `Ok` if it passes, else in `Err`. `--deep` runs `check_deep` instead.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -149,6 +153,7 @@ async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Findi
     let nodes_of = |shard: &Shard| -> Vec<_> {
         answered.iter().copied().filter(|status| status.shard == shard.number).collect()
     };
+    // All nodes must report one cluster id. Each shard also has an id of its own.
     let mut same = cluster(&answered, |status| &status.header.cluster_id);
     if several {
         let own = each(&shards, |shard| cluster(&nodes_of(shard), |one| &one.shard_cluster_id));
@@ -174,7 +179,7 @@ async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Findi
     findings.extend(declared(client, &shards).await.map(|why| Finding::of("keyspaces", Err(why))));
     findings.extend(drains(client, &shards).await.map(|found| Finding::of("drain", found)));
     findings.extend(replicas.map(|states| Finding::of("replicas", Ok(states))));
-    // Nothing is wrong, but a forgotten upgrade keeps features from being used.
+    // An unfinished upgrade passes. It is listed because it keeps the new features off.
     findings.extend(upgrade::way_back(&all).map(|way_back| Finding::of("upgrade", Ok(way_back))));
     findings
 }
@@ -198,7 +203,7 @@ fn set_replicas_aside(shards: &mut [Shard], all: &mut Vec<EndpointStatus>) -> Op
     (!states.is_empty()).then(|| states.join("; "))
 }
 
-/// All shards with their members.
+/// All shards with their members. Unless there are `several`, only the members are filled in.
 async fn members(client: &Client, several: bool) -> Result<Vec<Shard>, ClientError> {
     if several {
         // The node itself waits a second for a shard that is silent.
@@ -217,7 +222,7 @@ fn named_members(shards: &[Shard]) -> Vec<(String, &Member)> {
     .collect()
 }
 
-/// Runs a check for each shard. If some fail, the text names only those.
+/// Runs a check for each shard. If some shards fail, the text names only these shards.
 fn each(
     shards: &[Shard],
     check: impl Fn(&Shard) -> Result<String, String>,
@@ -235,7 +240,7 @@ fn each(
     if failed.is_empty() { Ok(passed.join("; ")) } else { Err(failed.join("; ")) }
 }
 
-/// Every shard serves its keyspaces, and their number is the expected one.
+/// Checks that every shard serves its keyspaces, and that the number of shards is the expected one.
 fn serving(shards: &[Shard], expected: Option<u32>) -> Result<String, String> {
     let found = count(shards.len() as u64, "shard");
     let other = expected.filter(|expected| u32::try_from(shards.len()) != Ok(*expected));
@@ -244,10 +249,11 @@ fn serving(shards: &[Shard], expected: Option<u32>) -> Result<String, String> {
     if wrong.is_empty() { Ok(format!("{found} without a problem")) } else { Err(wrong.join("; ")) }
 }
 
-/// Describes the declared keyspaces that do not exist, if there are any.
+/// Describes the keyspaces that the nodes' settings declare, but that do not exist. `None` if there
+/// are none.
 async fn declared(client: &Client, shards: &[Shard]) -> Option<String> {
     let missing: Vec<_> = match shards {
-        // A single shard is only known by its members so far.
+        // For a single shard, `members` has not fetched the missing keyspaces.
         [_] => match client.shards().await {
             Ok(listed) => listed.shards.iter().flat_map(missing_keyspaces).collect(),
             Err(error) => vec![format!("cannot list the declared keyspaces: {error}")],
@@ -257,10 +263,11 @@ async fn declared(client: &Client, shards: &[Shard]) -> Option<String> {
     (!missing.is_empty()).then(|| missing.join("; "))
 }
 
-/// No drain is stalled. `None` if no shard drains.
+/// Checks that no drain, which moves all keyspaces off a shard, is stalled. `None` without a drain.
 async fn drains(client: &Client, shards: &[Shard]) -> Option<Result<String, String>> {
     shards.iter().find(|shard| shard.draining)?;
-    // Only a shard's leader knows why a move waits. Shard 0 asks it, but its followers do not.
+    // Only a shard's leader knows why a move waits. A node of shard 0 asks that leader, but the
+    // shard's own followers do not. So list the shards again, through shard 0.
     let listed = members(&client.on_shard(shards.first()?), true).await;
     let draining = listed.as_deref().unwrap_or(shards).iter().filter(|shard| shard.draining);
     let stalled: Vec<_> = draining.filter_map(stall).collect();
@@ -271,7 +278,7 @@ async fn drains(client: &Client, shards: &[Shard]) -> Option<Result<String, Stri
     })
 }
 
-/// Why the drain of a shard is stalled. A move that waits for its turn is not.
+/// Why the drain of a shard is stalled. A move that only waits for its turn is not stalled.
 fn stall(shard: &Shard) -> Option<String> {
     let of_move = shard.keyspaces.iter().find_map(|keyspace| {
         let moving = keyspace.moving.as_ref().filter(|moving| moving.stalled)?;
@@ -281,7 +288,7 @@ fn stall(shard: &Shard) -> Option<String> {
     Some(format!("the drain of shard {} is stalled: {why}", shard.number))
 }
 
-/// The endpoints that do not answer, although their nodes answer their leaders.
+/// The endpoints that this command cannot reach, although their shard's leader reaches their nodes.
 async fn misaddressed<'a>(client: &Client, all: &'a [EndpointStatus]) -> Vec<&'a str> {
     if all.iter().all(|one| one.result.is_ok()) {
         return Vec::new();
@@ -300,7 +307,7 @@ async fn misaddressed<'a>(client: &Client, all: &'a [EndpointStatus]) -> Vec<&'a
         .collect()
 }
 
-/// Every node answers and is ready.
+/// Checks that every node is reachable and ready, and that no disk hangs.
 fn nodes(all: &[EndpointStatus], misaddressed: &[&str]) -> Result<String, String> {
     let several = has_several_shards(all);
     let wrong: Vec<_> = all
@@ -328,7 +335,7 @@ fn nodes(all: &[EndpointStatus], misaddressed: &[&str]) -> Result<String, String
     }
 }
 
-/// All nodes belong to the same cluster, by this id.
+/// Checks that all nodes report the same cluster id. `id` selects the id in a status.
 fn cluster(answered: &[&NodeStatus], id: fn(&NodeStatus) -> &str) -> Result<String, String> {
     let ids: BTreeSet<_> = answered.iter().map(|status| id(status)).collect();
     match ids.iter().copied().collect::<Vec<_>>()[..] {
@@ -338,7 +345,7 @@ fn cluster(answered: &[&NodeStatus], id: fn(&NodeStatus) -> &str) -> Result<Stri
     }
 }
 
-/// One node leads, and all others know it.
+/// Checks that exactly one node leads, and that all others know this leader.
 fn leader(answered: &[&NodeStatus]) -> Result<String, String> {
     let leading: Vec<_> =
         answered.iter().filter(|status| status.raft.role == Role::Leader).collect();
@@ -355,7 +362,7 @@ fn leader(answered: &[&NodeStatus]) -> Result<String, String> {
     }
 }
 
-/// The number of voters is the expected one.
+/// Checks that the number of voters is the expected one.
 fn voters(members: &[Member], expected: Option<u32>) -> Result<String, String> {
     let voting = members.iter().filter(|member| member.voter).count();
     match expected {
@@ -366,7 +373,7 @@ fn voters(members: &[Member], expected: Option<u32>) -> Result<String, String> {
     }
 }
 
-/// A written key can be read from every member and deleted. The members come with their names for
+/// Writes a key, reads it from every member, and deletes it. The members come with their names for
 /// messages. `client` must call the shard that has the keyspace `default`.
 async fn data(
     client: &Client,
@@ -400,14 +407,16 @@ async fn data(
     })
 }
 
-/// Every member has the last write on its disk. Without writes, nothing else shows a hung disk.
+/// Waits until every member of the client's shard, except read replicas, has the last write on its
+/// disk. Without writes, nothing else shows a hung disk.
 async fn saved(client: &Client) -> Result<(), String> {
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     let mut last = None;
     loop {
         let mut members = client.members().await.map_err(|error| error.to_string())?.members;
         members.retain(|member| !member.read_replica);
-        // A majority has saved it. Only the leader knows what the others have.
+        // The goal is the highest matched index of the first reply. It covers the write, which a
+        // majority has saved. Only the leader knows the matched indexes.
         last = last.or_else(|| members.iter().filter_map(|member| member.matched_index).max());
         let behind = members.iter().find(|member| {
             member.matched_index.is_some_and(|saved| last.is_some_and(|last| saved < last))
@@ -425,7 +434,7 @@ async fn saved(client: &Client) -> Result<(), String> {
     }
 }
 
-/// Reads from this member only.
+/// Checks that this member returns `value` for the key. No other node is contacted.
 async fn read(
     options: &Options,
     name: &str,

@@ -1,7 +1,9 @@
 //! `check --deep`: compares the contents of the members of each shard.
 //!
-//! Each member computes a digest of its state, and all choose the same log index
-//! (`raft::divergence`). The members' leader sees the digests too, and raises the alarm.
+//! The command names a time of the replicated clock that is slightly ahead. Each member computes a
+//! digest of its state after the first log entry that reaches this time, so all normally choose the
+//! same log index (`raft::divergence`). Only digests at the same index are comparable; otherwise
+//! the command tries again. The shard's leader sees the digests too, and raises the alarm.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,19 +20,23 @@ use crate::{
     cmd::{Failure, output::count},
 };
 
-/// The members get their requests within so many milliseconds of their status.
+/// How far the time of the digests is ahead of the members' clocks. Every member must get its
+/// request before that time.
 const LEAD_MS: i64 = 1000;
-/// The least time limit for one digest, which reads all data with a quarter of a CPU.
+/// The minimum timeout of one digest, which reads all data with a quarter of a CPU.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// A write at the wrong moment spoils an attempt, however long the attempt took.
+/// The minimum number of attempts, even past the deadline. One attempt can outlast the timeout, and
+/// a write at the wrong moment spoils it.
 const LEAST_ATTEMPTS: u32 = 3;
 
-/// The result of one attempt for a shard.
+/// The result of one attempt for a shard, with the text of its finding.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
+    /// All digests are equal, and at the same index.
     Equal(String),
+    /// Two members have different digests at the same index.
     Different(String),
-    /// Some member has no digest at the index of the others.
+    /// Inconclusive: some member has no digest at the index of the others.
     Open(String),
 }
 
@@ -47,6 +53,8 @@ pub(super) async fn compare(
         all = client.status_all().await;
     }
     let several = has_several_shards(&all);
+    // The endpoints by (shard, its cluster id), and then by (node name, Raft id). So a member with
+    // several endpoints counts once.
     let (mut shards, mut skipped) = (BTreeMap::<_, BTreeMap<_, _>>::new(), Vec::new());
     for one in &all {
         match member_status(one) {
@@ -110,6 +118,8 @@ fn member_status(one: &EndpointStatus) -> Result<(&NodeStatus, Endpoint), String
     Ok((status, one.endpoint.parse().map_err(|error| unreachable(&error))?))
 }
 
+/// Asks the members, given by name and endpoint, for their digests. Repeats an inconclusive attempt
+/// until the deadline.
 async fn compare_shard(
     client: &Client,
     members: &[(&str, &Endpoint)],
@@ -141,6 +151,7 @@ async fn compare_shard(
 
 /// Judges the digests of a shard's members, by their names.
 fn judge(digests: &[(&str, Result<Digest, ClientError>)]) -> Verdict {
+    // The members' names by (log index, digest).
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     let (mut notes, mut has_failed) = (Vec::new(), false);
     for (name, digest) in digests {
@@ -155,6 +166,7 @@ fn judge(digests: &[(&str, Result<Digest, ClientError>)]) -> Verdict {
             }
         }
     }
+    // The keys are sorted, so two digests at the same index are adjacent.
     let differ = groups.keys().zip(groups.keys().skip(1)).any(|(one, next)| one.0 == next.0);
     let is_open = has_failed || groups.len() > 1;
     let parts = groups.iter().map(|((index, value), names)| match &names[..] {

@@ -13,19 +13,19 @@ use tokio::time::sleep;
 
 use crate::client::{Client, ClientError, EventsItem, EventsOptions};
 
-/// Stands for the node if a whole shard does not answer. No node has an empty name.
+/// The node name in an `Unanswered` item if a whole shard is unreachable. No real name is empty.
 pub(crate) const ALL_NODES: &str = "";
 
 /// The pause before a shard that did not answer is asked again.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// An item, and the number of its shard.
+/// The number of a shard, and an item of its event stream.
 type Item = (u32, EventsItem);
 
 /// The events of these shards.
 ///
 /// # Errors
-/// If none of them answers.
+/// If no shard is reachable.
 pub(crate) async fn merged(
     shards: Vec<(u32, Client)>,
     options: EventsOptions,
@@ -63,10 +63,11 @@ pub(crate) async fn merged(
     Ok(stream::iter(items).chain(new).boxed())
 }
 
-/// Follows one shard for ever. Each new stream repeats the past.
+/// Follows one shard for ever, and opens a new stream whenever one ends. Each new stream repeats
+/// the past events, so the caller must drop duplicates.
 fn follow(shard: u32, client: Client, options: EventsOptions) -> impl Stream<Item = Item> {
-    // The client keeps trying only once a node has served its stream. Until then, the past has
-    // already named the shard as missing.
+    // The client library reconnects only after a node has served the stream once, so this loop
+    // retries until then. Errors are dropped: `merged` has already reported the shard as missing.
     let streams = stream::iter(0_u64..).then(move |attempt| {
         let events = client.events(options);
         async move {
@@ -79,7 +80,7 @@ fn follow(shard: u32, client: Client, options: EventsOptions) -> impl Stream<Ite
     streams.flatten().filter_map(move |item| ready(item.ok().map(|item| (shard, item))))
 }
 
-/// The highest sequence number of each node, by shard, name and incarnation.
+/// Detects duplicates: the highest sequence number so far, by shard, node name and incarnation.
 #[derive(Debug, Default)]
 struct Seen(HashMap<(u32, String, String), u64>);
 

@@ -1,4 +1,8 @@
-//! `keyspace` and `limits`: memory limits and what happens when they are reached.
+//! The commands `keyspace` and `limits`.
+//!
+//! `keyspace` lists, creates, changes, drops and flushes keyspaces; `move` and `spread` have their
+//! own files. `limits` shows and sets the total max memory. In the code, a *cap* is a max memory,
+//! and a *database* is one of the Redis databases 1 to 15, which exist without being created.
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
@@ -223,6 +227,8 @@ pub(crate) async fn keyspace(
             Ok(())
         }
         KeyspaceVerb::Drop { name } => {
+            // A dropped database returns to the policy of "default". The warning about that needs
+            // the policies from before the drop.
             let before = match database_id(&name) {
                 Some(_) => client.keyspaces().await?.keyspaces,
                 None => Vec::new(),
@@ -247,7 +253,8 @@ pub(crate) async fn keyspace(
     }
 }
 
-/// The policy of a new keyspace for which none is named. The library always sends one.
+/// The policy of a new keyspace without `--policy`. A database keeps its present policy, which must
+/// be looked up because the client library always sends a policy.
 async fn unnamed_policy(client: &Client, name: &str) -> Result<Policy, Failure> {
     if database_id(name).is_none() {
         return Ok(Policy::default());
@@ -270,13 +277,14 @@ fn warn_of_settings(
     named_zero(name, policy).iter().chain(&tiny).for_each(|warning| printer.warn(warning));
 }
 
-/// Whether an eviction may free the memory for a refused keyspace. Shard 0 reports
-/// `CAPS_TOO_LARGE` only for a max memory that can never fit. Other shards report it for both.
+/// Whether an eviction may free the memory for a refused keyspace. Shard 0 reports `CAPS_TOO_LARGE`
+/// only for a max memory that can never fit. Other shards also report it if an eviction would help.
 fn eviction_helps(refusal: &ClientError, shard: u32) -> bool {
     refusal.is_cap_below_usage() || shard != 0 && refusal.is_caps_too_large()
 }
 
-/// Creates a keyspace that can hold no further key, and then evicts keys for its max memory.
+/// Creates a keyspace with a placeholder cap, which fits into a full cache, and then raises the cap
+/// with eviction. If that is refused for good, drops the keyspace again where this is safe.
 async fn create_by_eviction(
     client: &Client,
     name: &str,
@@ -290,7 +298,8 @@ async fn create_by_eviction(
         Err(cause) if !cause.is_outcome_unknown() => cause,
         raised => return known(raised, LIST),
     };
-    // A drop would delete the keys and locks of an adopted database. Only shard 0 adopts.
+    // A keyspace with the name of a database adopts the database's keys and locks, and a drop would
+    // delete them. Only shard 0 has databases.
     let may_have_adopted = shard == 0 && database_id(name).is_some();
     let is_final = cause.is_caps_too_large() || cause.is_invalid();
     if is_final && !may_have_adopted && client.drop_keyspace(name).await.is_ok() {
@@ -303,8 +312,8 @@ async fn create_by_eviction(
     Err(Failure::Stopped { cause, message })
 }
 
-/// For an unknown outcome, suggests the command `look`. Reading a key, as the usual message says,
-/// would not help.
+/// Converts the result of a change. If its outcome is unknown, the error suggests running the
+/// command `look`. The library's usual advice, to read the key, would not help.
 pub(crate) fn known<T>(result: Result<T, ClientError>, look: &str) -> Result<T, Failure> {
     match result {
         Err(ClientError::OutcomeUnknown(why)) => {
@@ -323,7 +332,7 @@ fn done(printer: Printer, verb: &str, name: &str, revision: u64) -> Result<(), F
     Ok(())
 }
 
-/// Formats a cap for people.
+/// Formats a max memory for a table; 0 means no limit.
 pub(crate) fn cap(bytes: u64) -> String {
     if bytes == 0 { "-".into() } else { size_cell(bytes) }
 }
@@ -400,6 +409,7 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
         table.add_row(row);
     }
     printer.bytes(table.to_string().as_bytes())?;
+    // `unanswered` has the names of nodes, and "shard N" for a whole shard.
     let (shards, nodes): (Vec<_>, Vec<_>) =
         answer.unanswered.iter().map(String::as_str).partition(|name| name.starts_with("shard "));
     for shard in shards {
@@ -432,7 +442,8 @@ pub(crate) async fn limits(
                 return printer
                     .json(&json!({ "cap_bytes": max_memory.0, "revision": header.revision }));
             }
-            // The cap is set, so a failure of this question is none of the command.
+            // The max memory is set by now. The next two calls only refine the message, so their
+            // errors are ignored.
             let several = client.has_several_shards().await.unwrap_or(false);
             let applies = client.limits().await.map_or(0, |limits| limits.effective_cap_bytes);
             printer.note(&match max_memory.0 {

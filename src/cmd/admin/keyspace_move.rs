@@ -1,4 +1,4 @@
-//! `keyspace move`: begins or gives up a move, and follows it to its end.
+//! `keyspace move`: requests or cancels a move, and polls the list of shards until the move ends.
 //!
 //! The shards drive the move. This command only watches the list of shards, so it may end at any
 //! time. Each shard reports for itself, so a list may show a keyspace twice or not at all for a
@@ -23,7 +23,7 @@ use crate::{
 
 /// The pause between two lists of the shards.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long the lists must show that a move has failed. A single one may be stale.
+/// How long the lists must keep showing a failure before it is reported. One list may be stale.
 pub(super) const CERTAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// Move a keyspace to another shard, while clients use it.
@@ -56,13 +56,13 @@ pub struct MoveArgs {
 /// What one list of the shards says about a keyspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Seen {
-    /// Exactly one answering shard has it, and does not move it.
+    /// Only this reachable shard has the keyspace, and does not move it.
     Resting(u32),
-    /// It moves, and has so many bytes.
+    /// The keyspace moves. The number is its size in bytes.
     Moving(KeyspaceMove, u64),
     /// Several shards list it, because one of them has not learned the decision yet.
     Twice,
-    /// No answering shard has it, and this is wrong with the others.
+    /// No reachable shard has the keyspace, but some shards have the problems in this text.
     Hidden(String),
     /// All shards answer, and none has it.
     Missing,
@@ -121,10 +121,11 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: MoveArgs) -> Re
     Ok(())
 }
 
-/// Waits until the keyspace rests on the target, or anywhere without one. Returns its shard.
+/// Waits until the keyspace is on `target` and does not move. `None` accepts any shard, as after a
+/// cancellation. Returns the keyspace's shard.
 ///
 /// # Errors
-/// If the move was given up, or the keyspace was dropped.
+/// If the move was cancelled, or the keyspace was dropped.
 async fn follow(
     client: &Client,
     printer: Printer,
@@ -132,9 +133,11 @@ async fn follow(
     target: Option<u32>,
 ) -> Result<u32, Failure> {
     let mut progress = Progress::new(printer, Unit::Bytes, None, 0);
+    // `said` is the last reason for a stall. A reason is printed only when it changes.
     let (mut said, mut failing_since) = (String::new(), None);
     loop {
         let seen = match client.shards().await {
+            // A spread keyspace moves partition by partition: it is gathered on the target.
             Ok(answer) if answer.spread.iter().any(|one| one.name == name) => {
                 drop(progress);
                 let gathered = keyspace_spread::follow(client, printer, name, target).await?;

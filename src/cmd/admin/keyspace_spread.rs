@@ -23,7 +23,8 @@ use crate::{
 
 /// The pause between two lists of the shards.
 const PAUSE: Duration = Duration::from_millis(250);
-/// A shorter wait is not worth a message: the shards need a moment to learn a new plan.
+/// How long the moves must wait before a stall is reported. The shards need a moment to learn a
+/// new plan.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// Spread a keyspace over all shards, while clients use it.
@@ -92,7 +93,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Waits until all partitions are spread, or gathered on the `target`.
+/// Waits until all partitions are gathered on the shard `target`, or are spread if it is `None`.
 ///
 /// # Errors
 /// If another command has changed the plan, or the keyspace was dropped.
@@ -103,11 +104,15 @@ pub(in crate::cmd) async fn follow(
     target: Option<u32>,
 ) -> Result<SpreadProgress, Failure> {
     let mut display = Progress::new(printer, Unit::Partitions, None, 0);
+    // `said`: the last printed reason for a stall. `most_left`: the total of the progress bar.
+    // `last_seen`: when a list last showed the requested plan. `last_moving`: when the moves last
+    // had no reason to wait.
     let (mut said, mut most_left, mut last_seen) = (String::new(), 0, Instant::now());
     let mut last_moving = Instant::now();
     loop {
         let found = match client.shards().await {
             Ok(answer) => answer.spread.into_iter().find(|one| one.name == name),
+            // An unavailable cluster counts as a stall of the same plan.
             Err(error) if error.is_unavailable() => {
                 let waiting = error.to_string();
                 Some(SpreadProgress { waiting, gathers_at: target, ..SpreadProgress::default() })
@@ -129,6 +134,7 @@ pub(in crate::cmd) async fn follow(
                     said = found.waiting;
                 }
             }
+            // Another plan, or no keyspace. The list may be stale, so do not fail at once.
             _ if last_seen.elapsed() < CERTAIN_AFTER => {}
             Some(found) => {
                 return Err(Failure::Unhealthy(format!(

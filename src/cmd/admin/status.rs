@@ -74,7 +74,7 @@ pub(crate) fn shard_cell(one: &EndpointStatus, several: bool) -> Option<String> 
     several.then(|| one.shard.map_or_else(|| "?".to_owned(), |shard| shard.to_string()))
 }
 
-/// What is wrong with whole shards. A shard without a known member has no node to show it.
+/// The problems of whole shards. A shard without a known member has no row that could show them.
 async fn shard_problems(client: &Client) -> Vec<String> {
     match client.shards().await {
         Ok(answer) => answer.shards.iter().filter_map(shards::problem).collect(),
@@ -151,14 +151,14 @@ pub(crate) async fn status(client: &Client, printer: Printer) -> Result<(), Fail
     Ok(())
 }
 
-/// A sentence about a disk that hangs, unless it is why the node is not ready.
+/// A warning if a ready node's disk hangs. A node that is not ready reports its own reasons.
 pub(crate) fn hung_disk(status: &NodeStatus) -> Option<String> {
     let seconds = status.disk_hung_ms / 1000;
     (status.ready && seconds > 0)
         .then(|| format!("its disk has not responded for {seconds} s; check the disk"))
 }
 
-/// The highest log index that any node of this shard reports. Lag is measured from it.
+/// The highest committed or applied index that a node of this shard reports. Lag counts from it.
 fn end_of_log(all: &[EndpointStatus], shard: Option<u32>) -> u64 {
     let known = all.iter().filter_map(|one| one.result.as_ref().ok());
     known

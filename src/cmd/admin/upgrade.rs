@@ -1,4 +1,5 @@
-//! `upgrade`: shows whether the cluster can go back to an earlier release, and ends that.
+//! `upgrade status` shows whether the cluster can roll back to an earlier release. `upgrade finish`
+//! closes that rollback window, by raising the feature level of every shard.
 
 use std::collections::BTreeMap;
 
@@ -104,8 +105,8 @@ async fn status(client: &Client, printer: Printer) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Says which nodes still run an earlier release than others. The leader may be one of them, and
-/// not know that there is a later release.
+/// The error if some nodes still run an earlier release than others. The command checks this
+/// itself, because the leader may be such a node, and not know that there is a later release.
 fn incomplete(all: &[EndpointStatus]) -> Option<String> {
     let offered =
         |one: &EndpointStatus| one.result.as_ref().ok().map(|status| status.feature_level_offered);
@@ -122,13 +123,14 @@ fn incomplete(all: &[EndpointStatus]) -> Option<String> {
     })
 }
 
-/// Whether no shard has finished its upgrade.
+/// Whether every reachable shard can still roll back, and there is at least one.
 fn can_go_back(all: &[EndpointStatus]) -> bool {
     let ways = ways_back(all);
     !ways.is_empty() && ways.values().all(Option::is_some)
 }
 
-/// The way back of each shard that answers. Each has a feature level of its own.
+/// The rollback notice of each reachable shard, by number; `None` if the shard cannot roll back.
+/// Each shard has a feature level of its own.
 fn ways_back(all: &[EndpointStatus]) -> BTreeMap<u32, Option<String>> {
     let answered = || all.iter().filter_map(|one| one.result.as_ref().ok());
     let of_shard = |shard: u32| {
@@ -142,8 +144,8 @@ fn ways_back(all: &[EndpointStatus]) -> BTreeMap<u32, Option<String>> {
     answered().map(|status| (status.shard, of_shard(status.shard))).collect()
 }
 
-/// Says that the cluster can still go back to an earlier release, or that only some shards have
-/// finished the upgrade.
+/// The notice that the cluster can still roll back, or that only some shards have finished the
+/// upgrade. `None` if no reachable shard can roll back.
 pub(crate) fn way_back(all: &[EndpointStatus]) -> Option<String> {
     let open =
         ways_back(all).into_iter().filter_map(|(shard, way)| Some((shard.to_string(), way?)));

@@ -1,6 +1,9 @@
-//! Whether the keys of `larder bench` fit beside the keys that are there.
+//! Keeps `larder bench` from evicting existing keys: checks that its own keys fit the free memory.
 //!
 //! Each shard evicts by itself, so the keys must fit on each shard that gets some of them.
+//! `Capacity` has the free memory of these shards, and `Cost` estimates the bytes of a run. `fit`
+//! lowers the default number of keys. `reserve` refuses a run that does not fit, and announces its
+//! bytes to concurrent runs.
 
 use super::{
     redis_servers::RedisServers,
@@ -29,16 +32,18 @@ const TOKEN_BYTES: u64 = 16;
 #[derive(Debug, Default)]
 pub(super) struct Capacity(Vec<Owner>);
 
+/// A shard, or a Redis server, that owns some hash slots and has keys that a run could evict.
 #[derive(Debug)]
 struct Owner {
-    /// Whether it has each hash slot.
+    /// For each hash slot, whether this owner has it.
     slots: Vec<bool>,
-    /// The keys that a run could evict.
+    /// The number of existing keys, which a run could evict.
     keys: u64,
     free_bytes: u64,
 }
 
 impl Capacity {
+    /// Reads the capacity of a keyspace by gRPC. Empty if the keyspace is unknown or never evicts.
     pub(super) async fn of_keyspace(client: &Client, name: &str) -> Result<Self, Failure> {
         let (mut capacity, all) = (Self::default(), client.keyspaces().await?.keyspaces);
         let found = find_keyspace(&all, name);
@@ -61,6 +66,7 @@ impl Capacity {
         Ok(capacity)
     }
 
+    /// Reads the capacity from each server's `INFO`, in which a Larder node may list its shards.
     pub(super) async fn of_redis(all: &RedisServers) -> Result<Self, Failure> {
         let mut capacity = Self::default();
         for (index, (endpoint, server)) in all.servers.iter().enumerate() {
@@ -82,11 +88,12 @@ impl Capacity {
         Ok(capacity)
     }
 
-    /// A shard without partitions has the whole keyspace.
+    /// Adds the shard that owns these partitions. An empty set means the whole keyspace.
     fn add_shard(&mut self, partitions: PartitionSet, used: MemoryUse) {
         self.add(used, |slot| partitions.is_empty() || partitions.has(partition_of_slot(slot)));
     }
 
+    /// Adds an owner, unless it has no keys to evict, no max memory, or no hash slot.
     fn add(&mut self, used: MemoryUse, has_slot: impl Fn(u16) -> bool) {
         let (MemoryUse { keys, bytes, max_bytes }, slots) = (used, (0..SLOTS).map(has_slot));
         let slots: Vec<_> = slots.collect();
@@ -95,7 +102,7 @@ impl Capacity {
         }
     }
 
-    /// Lowers the number of keys to those that fit, if any do.
+    /// Lowers the workload's number of keys to the number that fits, unless not even one key fits.
     pub(super) fn fit(&self, options: &mut Options) {
         let keys = self.fitting_keys(Cost::of(options));
         if (1..options.workload.keys).contains(&keys) {
@@ -104,13 +111,14 @@ impl Capacity {
         }
     }
 
-    /// How many keys fit, whatever the random prefix of a run is.
+    /// How many keys a run may have in total, whichever hash slots its random prefix leads to.
     fn fitting_keys(&self, cost: Cost) -> u64 {
         let fitting = |owner: &Owner| {
             let spare = owner.free_bytes.checked_sub(cost.fixed);
             let keys = spare.map_or(0, |spare| spare.checked_div(cost.per_key).unwrap_or(u64::MAX));
             let slots = owner.slots.iter().filter(|has| **has).count() as u64;
-            // A shard's share of the keys varies. Allow for four standard deviations.
+            // `keys` fit on this owner, which gets only the share of its slots. That share varies,
+            // so allow for four standard deviations before scaling up to all slots.
             let mean = keys.saturating_sub(4 * keys.isqrt());
             keys.max(mean.saturating_mul(SLOTS.into()) / slots)
         };
@@ -119,7 +127,7 @@ impl Capacity {
 
     /// Reserves memory for the keys of a run. `None` if the run has nothing to evict.
     ///
-    /// Fails if its keys could evict others, alone or together with those of other runs.
+    /// Fails if the run could evict existing keys, alone or together with concurrent runs.
     pub(super) async fn reserve(
         &self,
         options: &Options,
@@ -142,7 +150,7 @@ impl Capacity {
                 count(fullest.keys, "key"),
             )));
         }
-        // A reservation counts on each shard.
+        // A reservation is one number that counts on every shard, so reserve the largest need.
         let most = needs.iter().map(|(_, needed)| *needed).fold(0, u64::max);
         let failed = |why| refusal(format!("the memory for this run cannot be reserved ({why})"));
         let (reservation, others) = Reservation::new(store, most).await.map_err(failed)?;
@@ -159,6 +167,7 @@ impl Capacity {
     /// The bytes that a run takes on each owner.
     fn needs(&self, options: &Options) -> Vec<(&Owner, u64)> {
         let (workload, cost) = (&options.workload, Cost::of(options));
+        // The run's keys in each hash slot. They are counted only if some owner lacks a slot.
         let mut by_slot = vec![0_u64; SLOTS.into()];
         if self.0.iter().any(|owner| owner.slots.contains(&false)) {
             for number in 0..workload.keys {
@@ -178,6 +187,8 @@ impl Capacity {
 #[derive(Clone, Copy)]
 struct Cost {
     per_key: u64,
+    /// The bytes that do not grow with the number of keys: queued jobs, held locks, and the key of
+    /// the reservation.
     fixed: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The servers of a run with the Redis protocol: the given ones, or all nodes of a Redis Cluster.
+//! The servers of a `larder bench` run with the Redis protocol: the given ones, or all nodes of a
+//! Redis Cluster. Opens the connections for the load, and keeps their slot map up to date.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -17,11 +18,13 @@ use crate::{
 /// The least time between two requests for the slot map.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
 
-/// A connection to each server, apart from those of the load.
+/// The servers of a run, and which of them owns each hash slot.
 pub(super) struct RedisServers {
+    /// Each server's address, and a control connection that carries no load.
     pub(super) servers: Vec<(Endpoint, RedisTarget)>,
     /// The address that each of `servers` announces. Empty unless they form a Redis Cluster.
     announced: Vec<HostPort>,
+    /// For each hash slot, the index of its primary in `servers`. All senders share this table.
     pub(super) routes: Arc<Routes>,
 }
 
@@ -55,7 +58,7 @@ impl RedisServers {
             Ok::<_, Failure>((address.parse::<Endpoint>()?, open(&address).await?))
         };
         for (node, server) in map.nodes.iter().zip(join_all(map.nodes.iter().map(connect)).await) {
-            // The load needs no replica.
+            // Skip an unreachable replica, which the load does not need. A primary must connect.
             if server.is_ok() || map.primaries.iter().any(|primary| primary.server == *node) {
                 all.servers.push(server?);
                 all.announced.push(node.clone());
@@ -73,13 +76,14 @@ impl RedisServers {
         !self.announced.is_empty()
     }
 
-    /// Opens the connections of the sender with this index: one to each primary of a cluster, or
-    /// else one to the servers in turn.
+    /// Opens the connections of the load's sender number `index`. In a Redis Cluster, it connects
+    /// to each primary. Otherwise it connects to one server, chosen round-robin.
     pub(super) async fn sender(&self, index: usize) -> Result<Routed<RedisTarget>, Error> {
         let own = index % self.servers.len();
         let servers = if self.is_cluster() { &self.servers[..] } else { &self.servers[own..=own] };
         let mut targets = Vec::new();
         for (position, (endpoint, server)) in servers.iter().enumerate() {
+            // The new target connects at its first use. `PING` makes it connect before the run.
             let target = server.beside();
             if self.routes.has_slots(position) {
                 target.ask(&[b"PING"]).await.map_err(|kind| {
@@ -107,6 +111,7 @@ impl RedisServers {
         }
     }
 
+    /// Updates `routes` from a slot map. A slot without a known primary goes to the first server.
     fn route_by(&self, map: &SlotMap) {
         let index = |server| self.announced.iter().position(|known| known == server);
         let indexes: Vec<_> = map.primaries.iter().map(|primary| index(&primary.server)).collect();

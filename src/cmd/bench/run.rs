@@ -1,4 +1,8 @@
-//! A run of `larder bench`: its connections, its report, and the deletion of its keys.
+//! A run of `larder bench`, from its connections to its report.
+//!
+//! The run connects by gRPC or the Redis protocol, checks that its values and keys fit, measures
+//! the load, deletes its keys, and prints the report. With `--max-p99` it measures several times,
+//! to search for the highest rate. The load itself comes from the harness, `crate::bench`.
 
 use std::{
     fs::File,
@@ -121,7 +125,8 @@ pub async fn run(
     let json = serde_json::to_string(&report).map_err(|error| {
         Error::Invalid(format!("the report cannot be written as JSON: {error}"))
     })?;
-    // A full disk must not cost the report, nor a closed pipe the files.
+    // Print first, so that a full disk does not lose the report. Return a printing error only
+    // after the files are written, so that a closed pipe does not lose the files.
     let printed = if printer.is_json() {
         complain(&report.to_string());
         printer.bytes(json.as_bytes())
@@ -151,7 +156,7 @@ pub async fn run(
     }
 }
 
-/// A load on open connections.
+/// The measurement of one workload on open connections.
 struct Run<'a, T> {
     connections: &'a [T],
     /// Connections without a session, which preload the keys.
@@ -159,6 +164,7 @@ struct Run<'a, T> {
     options: &'a Options,
     max_p99: Option<Duration>,
     max_in_flight: usize,
+    /// Reads the servers' counters, from which the report names the bottleneck.
     probe: Probe,
     /// Ends the load early.
     stop: CancellationToken,
@@ -174,7 +180,7 @@ impl Run<'_, LarderTarget> {
             return self.until_deleted(deleting).await;
         }
         let sessions = Sessions::open(self.connections).await?;
-        // Sessions first: then the cluster refuses the writes that are still on their way.
+        // Close the sessions before deleting the keys: the cluster then refuses writes in flight.
         let cleanup = async {
             if let left @ 1.. = sessions.close().await {
                 let left = count(left as u64, "session");
@@ -193,8 +199,11 @@ impl<'a, T: Target> Run<'a, T> {
         Self { connections, loaders: connections, options, max_p99, max_in_flight, probe, stop }
     }
 
-    /// Runs the load, and then deletes its keys. A signal ends the load, and is returned with the
-    /// report so far. Each further one ends the next part.
+    /// Runs the load, and then `deleting`, which deletes its keys. Returns the report, and the
+    /// number of the signal that ended the load, if any.
+    ///
+    /// The first signal stops the load, and keeps the report so far. Each further signal abandons
+    /// what is running: the rest of the measurement, or the deletion.
     async fn until_deleted(
         self,
         deleting: impl Future<Output = Result<(), String>>,
@@ -223,6 +232,7 @@ impl<'a, T: Target> Run<'a, T> {
         report?.map(|report| (report, signal)).ok_or_else(|| ended_by(signal.unwrap_or(0)))
     }
 
+    /// Preloads the keys, measures the load, and with `--max-p99` searches for the highest rate.
     /// `None` if the run was stopped before it has measured anything.
     async fn measure(&self) -> Result<Option<Report>, Failure> {
         let (empty, workload) = (self.probe.read().await, &self.options.workload);
@@ -236,7 +246,7 @@ impl<'a, T: Target> Run<'a, T> {
         };
         let Some(limit) = self.max_p99 else { return Ok(Some(report)) };
         let mut search = Search::new(limit, &report);
-        // Each failed step has a lower rate than the one before.
+        // The last failed step, which names the bottleneck. It has the lowest rate that has failed.
         let mut failed = None;
         while let Some(rate) = search.next_rate().filter(|_| report.operations > 0) {
             let pacing = Pacing::Open { rate, max_in_flight: self.max_in_flight };
@@ -258,7 +268,8 @@ impl<'a, T: Target> Run<'a, T> {
         Ok(Some(Report { search, ..report }))
     }
 
-    /// Runs the load once, between two readings of the servers' counters.
+    /// Runs the load once, and reads the servers' counters after the warm-up and at the end.
+    /// `empty` is the reading from before the run wrote its first key.
     async fn step(&self, pacing: Pacing, empty: &Reading) -> Result<Option<Report>, Failure> {
         let options = Options { pacing, ..self.options.clone() };
         let on_progress = &mut |progress: &Progress| complain(&progress.to_string());
@@ -286,7 +297,8 @@ fn client(endpoints: &[String], keys: Option<ClientKeys>) -> Result<Client, Fail
     Ok(Client::new(endpoints, options)?)
 }
 
-/// Deletes the keys of a run. A request that had timed out may still write one meanwhile.
+/// Deletes the keys of a run, and repeats until none is left: a request that timed out may still
+/// write a key meanwhile.
 async fn delete(client: &Client, prefix: &str) -> Result<(), String> {
     loop {
         match client.delete_prefix(prefix.to_owned()).await {
@@ -297,7 +309,7 @@ async fn delete(client: &Client, prefix: &str) -> Result<(), String> {
     }
 }
 
-/// The same by the Redis protocol, which cannot delete a prefix.
+/// Deletes the keys of a run by name, because the Redis protocol cannot delete a prefix.
 async fn delete_by_redis(
     connections: &[Routed<RedisTarget>],
     workload: &Workload,

@@ -1,4 +1,8 @@
-//! `hotkeys`: merges the samples of all nodes.
+//! `hotkeys`: shows the busiest and the largest keys.
+//!
+//! Each node counts only the key accesses of its own clients, so the command samples all nodes at
+//! once and adds their counts. All members of a shard have the same keys, so only one node of each
+//! shard scans the sizes.
 
 use std::{
     cmp::Reverse,
@@ -59,11 +63,14 @@ fn sample_time(text: &str) -> Result<Duration, String> {
 /// What all nodes have found.
 #[derive(Default)]
 struct Merged {
+    /// The number of accesses to any key.
     uses: u64,
     /// The reads and the writes of each key.
     busy: BTreeMap<Bytes, [u64; 2]>,
     largest: Vec<LargeKey>,
+    /// The number of keys whose size was scanned.
     examined: u64,
+    /// Whether a scan of the sizes ran out of time or failed, so that other keys may be larger.
     is_incomplete: bool,
     /// The nodes that have not answered.
     unanswered: Vec<String>,
@@ -90,12 +97,14 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let mut all = every_node(client).await?;
     let (several, mut seen) = (has_several_shards(&all), BTreeSet::new());
-    // The first node of a shard looks at the sizes: if possible, a follower that is ready.
+    // The first node of each shard scans the sizes. So sort by (unreachable, not ready, leader),
+    // which puts ready followers first.
     all.sort_by_key(|one| {
         one.result.as_ref().map_or((true, true, true), |status| {
             (false, !status.ready, status.raft.role == Role::Leader)
         })
     });
+    // A node with several endpoints must count only once.
     all.retain(|one| one.node.as_ref().is_none_or(|node| seen.insert(node.id)));
     printer.note(&format!("sampling for {}", humantime::format_duration(args.duration)));
     let (client, mut shards) = (args.keyspace.of(client), BTreeSet::new());
@@ -105,6 +114,7 @@ pub(crate) async fn run(
         let endpoint: Endpoint = one.endpoint.parse()?;
         client.sample_keys(&endpoint, prefix.clone(), args.duration, sizes).await
     };
+    // For each node, whether it scans the sizes.
     let sizes = Vec::from_iter(all.iter().map(|one| shards.insert(one.shard)));
     let samples = join_all(all.iter().zip(&sizes).map(|(one, sizes)| sample(one, *sizes))).await;
     if let Some(Err(error)) = samples.first().filter(|_| samples.iter().all(Result::is_err)) {

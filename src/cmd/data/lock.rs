@@ -1,11 +1,11 @@
 //! `lock`: runs a command while it holds a lock.
 //!
-//! The command must not outlive the lock. Three parties see to that:
-//! * This process passes signals on to the command, and ends it if the lock is lost.
-//! * The guard, a second process, ends the command if this process is killed or stopped
-//!   (`lock_guard`).
-//! * What the command has started gets the same signals. It is in the same process group, or at a
-//!   terminal below the same process.
+//! The command must not outlive the lock:
+//! * This process forwards signals to the command, and terminates it if the lock is lost.
+//! * The *guard*, a second process (`lock_guard`), terminates the command if this process is killed
+//!   or stopped.
+//! * The command's descendants get the same signals, through its process group. At a terminal the
+//!   command has no group of its own, and they are signalled one by one.
 
 use std::{
     ffi::OsString,
@@ -37,7 +37,7 @@ use crate::{
     },
 };
 
-/// How often the guard hears from this process within the lock's time to live.
+/// The number of heartbeats that this process sends to the guard within the lock's TTL.
 const BEATS: u32 = 10;
 
 /// Run a command while holding a distributed lock.
@@ -81,7 +81,7 @@ pub struct LockArgs {
 pub(crate) async fn run(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let client = args.keyspace.of(client).exactly_once();
     let done = hold(&client, args).await;
-    // Otherwise it stays open until it ages out.
+    // Otherwise the session stays open until it expires.
     let _ = client.with_timeout(GRACE).close_session().await;
     done
 }
@@ -98,6 +98,7 @@ async fn take(client: &Client, name: Vec<u8>, options: LockOptions) -> Result<Lo
     }
 }
 
+/// Acquires the lock, runs the command, and releases the lock. Fails with the command's exit code.
 async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let [program, arguments @ ..] = &args.command[..] else {
         return Err(Failure::Usage("give a command after --".into()));
@@ -110,9 +111,9 @@ async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     };
     let mut command = Command::new(program);
     command.args(arguments).env(LOCK_TOKEN, lock.token().to_string());
-    // What the command has started must end with it, so it gets a group of its own. At a terminal
-    // it stays in ours: the terminal lets only one group read, and sends it Ctrl-C. What the
-    // command leaves behind then becomes a child of this process.
+    // The command's descendants must end with it, so it gets a process group of its own. At a
+    // terminal it stays in this process's group, because only the foreground group may read the
+    // terminal and gets Ctrl-C. This process then becomes a subreaper, to find the orphans.
     let has_group = !io::stdin().is_terminal();
     if has_group {
         command.process_group(0);
@@ -132,7 +133,7 @@ async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let (sender, ended) = oneshot::channel();
     std::thread::spawn(move || sender.send(child.wait()));
     let status = attend(target, ended, signals, stops, &lock, args.ttl).await?;
-    // If the lock was lost, nobody needs it back.
+    // Ignore a failure: the lock was lost already, or expires after its TTL.
     let _ = lock.unlock().await;
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(()),
@@ -147,7 +148,8 @@ fn failed(error: io::Error) -> Failure {
     Failure::Io { what: "cannot wait for the command".into(), error }
 }
 
-/// Waits until the command ends. Passes signals on, and ends the command if the lock is lost.
+/// Waits until the command exits. Forwards `signals`, suspends the command on `stops` (SIGTSTP),
+/// and terminates it if the lock is lost.
 async fn attend(
     command: Target,
     mut ended: oneshot::Receiver<io::Result<ExitStatus>>,
@@ -167,7 +169,7 @@ async fn attend(
             status = &mut ended => break status,
             signal = signals.next() => {
                 let by_terminal = matches!(signal, Signal::INT | Signal::QUIT);
-                // The terminal has sent them to the command, too.
+                // At a terminal, the command has already got Ctrl-C or Ctrl-\ directly.
                 if command.is_group() || !by_terminal {
                     command.send(signal);
                 }
@@ -188,7 +190,7 @@ async fn attend(
                 let _ = writeln!(io::stderr(), "larder: the lock is lost; ending the command");
                 ended_by = Some(Signal::TERM);
                 command.send(Signal::TERM);
-                // It ends the command only if this process cannot.
+                // Extend the guard's deadline past `GRACE`. It acts only if this process cannot.
                 guard.held_for(2 * GRACE);
                 tokio::select! {
                     status = &mut ended => break status,
@@ -202,7 +204,7 @@ async fn attend(
     let gone = || failed(io::Error::other("the thread that waits for it has ended"));
     let status = status.map_err(|_| gone())?.map_err(failed)?;
     if ended_by.is_some() || status.signal().is_some() {
-        // The lock is still held while the rest of the group ends.
+        // Terminate the command's remaining descendants before the lock is released.
         command.end_rest(&guard, ended_by == Some(Signal::TERM)).await;
     }
     guard.dismiss();

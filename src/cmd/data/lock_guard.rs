@@ -1,7 +1,11 @@
-//! `lock-guard`: ends the command of a `larder lock` that is killed or stopped.
+//! `lock-guard`: a watchdog process that terminates the command of a killed or stopped
+//! `larder lock`.
 //!
-//! `larder lock` starts it, and tells it again and again for how long the lock is still held. If
-//! nothing is heard for that time, or the pipe is closed, nobody renews the lock any more.
+//! `larder lock` starts the guard (`Guard`), and writes heartbeats to its standard input. Each has
+//! the milliseconds for which the lock is still held. If no heartbeat follows within that time, or
+//! the pipe closes, nobody renews the lock, and the guard terminates the command (`run`).
+//!
+//! Both processes signal the command and its descendants through `Target`.
 
 use std::{
     env, fs,
@@ -23,9 +27,9 @@ use crate::cmd::Failure;
 
 /// How long the command may take to end after SIGTERM, before SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
-/// How often to check whether it has ended.
+/// How often to check whether the command has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How much later than `larder lock` the guard notices that the lock is lost.
+/// Added to the time in each heartbeat, so that a running `larder lock` reacts before the guard.
 const LAST_RESORT: Duration = Duration::from_millis(250);
 
 /// End the command of a `larder lock` that was killed. `larder lock` starts this itself.
@@ -39,7 +43,7 @@ pub struct LockGuardArgs {
     pub target: i32,
 }
 
-/// The command: a process with all below it, or a group.
+/// The command that runs under the lock: a process group, or a process with its descendants.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Target {
     pid: Pid,
@@ -67,9 +71,11 @@ impl Target {
         }
     }
 
-    /// Ends what the command has left behind. Sends SIGTERM first, unless it `has_sigterm` already.
+    /// Terminates the descendants that outlive the command. `has_sigterm` says that they have
+    /// already got SIGTERM.
     ///
-    /// This process must be a subreaper. At a terminal, what is left is then below this process.
+    /// Without a process group, this process must be a subreaper. The command's orphans are then
+    /// its own descendants, of which only the guard is spared.
     pub(crate) async fn end_rest(self, guard: &Guard, has_sigterm: bool) {
         let rest = match self.is_group {
             true => All::Group(self.pid),
@@ -109,7 +115,7 @@ impl All {
         }
     }
 
-    /// Sends SIGTERM unless that was done, and SIGKILL to those that are still there after a while.
+    /// Sends SIGTERM unless `has_sigterm`, and SIGKILL if any process remains after `GRACE`.
     fn end(&self, has_sigterm: bool) {
         if !has_sigterm {
             self.send(Signal::TERM);
@@ -127,17 +133,17 @@ impl All {
     }
 }
 
-/// The parent of a process that runs.
+/// The parent of a process. `None` if the process has exited, also if it is a zombie.
 fn parent(pid: Pid) -> Option<Pid> {
     let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     let stat = String::from_utf8_lossy(&stat);
-    // The program's name comes first, and may contain anything.
+    // The state and the parent follow the program's name, which may contain any character.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
     let ended = matches!(fields.next()?, "Z" | "X");
     Pid::from_raw(fields.next()?.parse().ok()?).filter(|_| !ended)
 }
 
-/// All processes below this one.
+/// All running descendants of a process.
 fn below(pid: Pid) -> Vec<Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
@@ -151,7 +157,7 @@ fn below(pid: Pid) -> Vec<Pid> {
     found.split_off(1)
 }
 
-/// The guard, as `larder lock` sees it.
+/// The handle of `larder lock` to its guard process. It has `None` if the guard could not start.
 pub(crate) struct Guard(Option<Child>);
 
 impl Guard {
@@ -161,8 +167,7 @@ impl Guard {
         let target = if command.is_group { -id } else { id };
         let others =
             env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"LARDER_"));
-        // By this path, the process is called `exe`: who kills all processes called `larder` does
-        // not mean the guard.
+        // By this path, the process is called `exe`, so `killall larder` spares the guard.
         let guard = Command::new("/proc/self/exe")
             .arg0("lock-guard")
             .args(["lock-guard", "--", &target.to_string()])
@@ -182,7 +187,7 @@ impl Guard {
         Self(guard.ok())
     }
 
-    /// Tells the guard for how long the lock is held.
+    /// Sends a heartbeat: the lock is held for this much longer.
     pub(crate) fn held_for(&mut self, time: Duration) {
         let ms = u64::try_from((time + LAST_RESORT).as_millis()).unwrap_or(u64::MAX);
         if let Some(pipe) = self.0.as_mut().and_then(|guard| guard.stdin.as_mut()) {

@@ -61,6 +61,7 @@ pub enum Problem {
     Nothing,
 }
 
+// The syntax that an error recommends. A function's `form` is one of these texts.
 const STEPS: &str = "if, then or else";
 const TESTS: &str =
     "if KEY exists | absent | version RELATION N | value RELATION VALUE, or if LOCK locked TOKEN";
@@ -71,6 +72,7 @@ const GET: &str = "get KEY";
 const DELETE: &str = "delete KEY [if-version N]";
 const INCR: &str = "incr KEY [N] [initial N] [ttl TIME]";
 const TOUCH: &str = "touch KEY ttl TIME | extend TIME | remove";
+// The endings of the error "... is not a whole number".
 const VERSION: &str = "; versions are 0 (no such key) and up";
 const AT_VERSION: &str = " from 1; the first version is 1";
 const TOKEN: &str = "; larder lock puts the token into LARDER_LOCK_TOKEN";

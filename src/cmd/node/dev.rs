@@ -1,4 +1,7 @@
 //! `dev`: runs a whole cluster in one process on loopback.
+//!
+//! The command starts all nodes, waits until they are ready, and prints their addresses. It then
+//! executes the lines that the user types (`stop 1`, `start 1`, `status`) until a stop signal.
 
 mod nodes;
 mod places;
@@ -92,7 +95,7 @@ fn node_count(text: &str) -> Result<u8, String> {
 pub async fn run(args: DevArgs, global: &Global) -> Result<(), Failure> {
     // openraft complains when a node dies, which is what people do here. The nodes report the rest.
     super::traces::start_with_log("warn,openraft=off", tracing::LogFormat::Text)?;
-    // Nobody would stop a cluster whose terminal is closed.
+    // Also stop on SIGHUP: once the terminal is closed, nobody else would stop the cluster.
     let mut stop = StopSignal::listen(true)?;
     places::check(&args)?;
     check_ports(&args)?;
@@ -136,12 +139,13 @@ pub async fn run(args: DevArgs, global: &Global) -> Result<(), Failure> {
 /// Prints a line for the person who runs the cluster.
 ///
 /// On a thread of its own: a terminal that is paused must not keep the cluster from stopping. A
-/// closed one is no reason to stop.
+/// write error is ignored.
 fn say(text: &str) {
     let text = format!("{text}\n");
     thread::spawn(move || drop(io::stdout().write_all(text.as_bytes())));
 }
 
+/// A node's port. `offset` is its distance from the node's client port: see `PORT_STEP`.
 fn port(args: &DevArgs, place: NodeName, offset: u16) -> u16 {
     args.base_port + place.port_offset() + offset
 }
@@ -151,7 +155,8 @@ fn port_of(config: &ServeConfig, kind: u16) -> u16 {
     config.client_addr.port() + kind
 }
 
-/// Names the flag of this command if a port is in use. The nodes would name one of `serve`.
+/// Checks that all ports are free. A node's own error would name a flag of `serve`, instead of
+/// `--base-port`.
 fn check_ports(args: &DevArgs) -> Result<(), Error> {
     let ports =
         places::all(args).flat_map(|place| (0..5).map(move |offset| port(args, place, offset)));
@@ -166,8 +171,8 @@ fn check_ports(args: &DevArgs) -> Result<(), Error> {
     Ok(())
 }
 
-/// The keys of the nodes. `LARDER_KEYS_DIR` may also name the keys of a client, which lack the
-/// nodes' certificate. They have no effect here.
+/// The credentials directory of the nodes. `LARDER_KEYS_DIR` may instead name a client's directory,
+/// which lacks the nodes' private key. Such a directory is ignored with a warning.
 fn keys_dir(global: &Global) -> Option<&Path> {
     let dir = global.keys_dir.as_deref()?;
     if global.keys_dir_typed || dir.join("tls.key").exists() {
@@ -189,6 +194,7 @@ async fn explain(args: &DevArgs, nodes: &Nodes) {
             complain(&format!("node {name} is not ready yet: {why}"));
         }
     }
+    // Names count from 0. So a directory named like the node count is left from a larger cluster.
     let other = args.data_dir.as_ref().filter(|dir| dir.join(args.nodes.to_string()).exists());
     if let Some(dir) = other {
         complain(&format!(

@@ -88,18 +88,18 @@ pub struct PrestopArgs {
 /// How long the hook may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Limits {
-    /// For everything.
+    /// For the whole hook, from its start.
     all: Duration,
-    /// For the question how many pods are desired.
+    /// For asking the Kubernetes API how many pods are desired, with retries.
     question: Duration,
 }
 
-/// What is left of the grace period for the node itself, which ends its requests and syncs its
-/// data. A shorter grace period is divided in the same proportion.
+/// The part of the grace period that is reserved for the node, which ends its requests and syncs
+/// its data. A grace period below a minute reserves a sixth.
 const SHUTDOWN: Duration = Duration::from_secs(10);
-/// What is left for leaving the cluster once the answer is known.
+/// The time that is reserved for leaving the cluster, after the Kubernetes API has replied.
 const LEAVING: Duration = Duration::from_secs(10);
-/// The most time for the question. A pod that cannot reach the API server must not take longer.
+/// The upper bound of `Limits::question`, for a pod that cannot reach the API server.
 const MAX_QUESTION: Duration = Duration::from_secs(40);
 
 impl Limits {
@@ -110,8 +110,8 @@ impl Limits {
     }
 }
 
-/// The most time to wait for others if the Kubernetes API does not tell how many pods are desired.
-/// They may all be stopping for good.
+/// The longest wait for the other voters if the Kubernetes API does not tell how many pods are
+/// desired. The other pods may all be stopping for good.
 const MAX_GUESS: Duration = Duration::from_secs(50);
 /// How often a waiting pod looks at the other nodes.
 const ROUND: Duration = Duration::from_secs(1);
@@ -189,8 +189,8 @@ pub(crate) async fn run(
 }
 
 impl Hook {
-    /// Decides what this pod does. For a restart, returns once the others do not need it, or when
-    /// the time is over.
+    /// Decides what this pod does, and gives the reason. For a restart, returns only once the other
+    /// voters have a quorum without this node, or the time limit has passed.
     async fn decide(&self, begun: Instant, limits: Limits) -> (Decision, String) {
         let mut known = self.known(limits.question).await;
         let end = begun + if known.is_current() { limits.all } else { limits.all.min(MAX_GUESS) };
@@ -213,7 +213,8 @@ impl Hook {
                     left.as_secs()
                 ));
                 if reminded_at.replace(Instant::now()).is_some() {
-                    // The StatefulSet may have been scaled or deleted.
+                    // From the second reminder on, decide again: the StatefulSet may have been
+                    // scaled or deleted.
                     let present = self.known(Duration::ZERO).await;
                     if !present.has_failed() {
                         known = present;
@@ -226,6 +227,7 @@ impl Hook {
         (decision, why)
     }
 
+    /// Makes the decision, and prints it with its reason.
     fn decided(&self, known: &Known) -> (Decision, String) {
         let (decision, why) = decide(&self.ordinal, known);
         self.note(&format!("{}: {why}", decision.as_str()));

@@ -44,8 +44,10 @@ const LAST_SPANS: Duration = Duration::from_secs(1);
 /// The most bytes that are read of the collector's response.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// It is never dropped, because an export may still run when the process ends.
+/// The runtime of all exports. It is never dropped, because an export may still run when the
+/// process ends.
 static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+/// Set if traces are exported, so that `finish` can flush them.
 static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 
 /// Starts the log, and the export of spans if the variables ask for it.
@@ -78,6 +80,7 @@ pub(crate) fn finish() {
     }
 }
 
+/// Builds the SDK's tracer provider from the variables. The error says why it cannot.
 fn provider() -> Result<SdkTracerProvider, String> {
     variables::check_queue()?;
     let sampler = variables::sampler()?;
@@ -86,7 +89,7 @@ fn provider() -> Result<SdkTracerProvider, String> {
     let runtime = RUNTIME.get_or_init(|| runtime);
     let _entered = runtime.enter();
     let (collector, limit) = (Collector::from_variables()?, variables::export_timeout());
-    // Report the library's objections at the start.
+    // Build an exporter only to check the settings, so that an error shows at startup.
     collector.exporter(limit)?;
     let exporter =
         Exporter { collector, resource: resource(), runtime, limit, is_failing: false.into() };
@@ -151,8 +154,8 @@ impl Collector {
         }
     }
 
-    /// The library's exporter, on Larder's own connections: its TLS would be a second
-    /// implementation.
+    /// Builds the library's exporter, with the timeout `limit`. It uses Larder's own connections,
+    /// because the library's would bring a second TLS implementation.
     fn exporter(&self, limit: Duration) -> Result<opentelemetry_otlp::SpanExporter, String> {
         let builder = opentelemetry_otlp::SpanExporter::builder();
         let built = match self {
@@ -172,7 +175,8 @@ impl Collector {
     }
 }
 
-/// Connects to an endpoint. With TLS, it asks for the protocol `alpn`.
+/// Parses an endpoint's URL and prepares its connector. With TLS, the connector asks for the
+/// protocol `alpn`.
 fn target(endpoint: &str, alpn: &[u8]) -> Result<Target, String> {
     // The message leaves the text out, because it may have credentials.
     let invalid = || "OTEL_EXPORTER_OTLP_ENDPOINT is no URL such as http://collector:4318";
@@ -196,7 +200,8 @@ fn target(endpoint: &str, alpn: &[u8]) -> Result<Target, String> {
     Ok(Target { connector, origin, headers: variables::headers(user) })
 }
 
-/// Sends each request over a new connection. There is one for hundreds of spans.
+/// Sends each request over a new connection. That is cheap, because a request carries a whole batch
+/// of spans.
 #[async_trait]
 impl HttpClient for Target {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
@@ -207,7 +212,7 @@ impl HttpClient for Target {
         head.uri = head.uri.path_and_query().map_or("/", |path| path.as_str()).parse()?;
         let socket = TokioIo::new(self.connector.open().await?);
         let (mut sender, connection) = http1::handshake(socket).await?;
-        // It ends when the sender is dropped.
+        // This task ends when the sender is dropped.
         tokio::spawn(connection);
         let response = sender.send_request(Request::from_parts(head, Full::new(body))).await?;
         let (head, body) = response.into_parts();

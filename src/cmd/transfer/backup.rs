@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// How often a backup is begun if its node fails.
+/// The most attempts at a backup, if the node that makes it fails.
 const ATTEMPTS: u32 = 3;
 
 /// Back up the whole cluster to a file.
@@ -92,6 +92,7 @@ impl BackupArgs {
         }
     }
 
+    /// Whether the backup is to cover the whole cluster, with all its shards.
     fn is_whole(&self) -> bool {
         self.from_dir.is_none() && self.scope() == BackupScope::WithoutShards(Vec::new())
     }
@@ -107,7 +108,8 @@ pub(crate) async fn run(
         backup_dir::check_outside(dir, &args.file)?;
     }
     let is_whole = args.is_whole();
-    // It would be named like a whole backup, and --keep could remove one of those in its favour.
+    // In a directory, a partial backup would be named like a whole one, and --keep could remove a
+    // whole one in its favour.
     if !is_whole && args.file.is_dir() {
         return Err(Failure::Usage(format!(
             "{} is a directory, where only backups of the whole cluster get a name; name a file",
@@ -171,7 +173,7 @@ async fn connect(global: &Global, args: &BackupArgs) -> Result<Client, Failure> 
     shard_choice::one(&client, args.shard).await
 }
 
-/// Gives the file its name, and reports it.
+/// Gives the file its final name, removes old backups for `--keep`, and prints the result.
 fn finish(
     printer: Printer,
     args: &BackupArgs,
@@ -213,7 +215,7 @@ fn date(ms: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(ms.max(0).unsigned_abs())
 }
 
-/// Says what a backup may lack.
+/// Warns if a backup is partial: it lacks shards, or has the data of only one node.
 pub(crate) fn warn_of_gaps(printer: Printer, head: &Head) {
     for shard in &head.without_shards {
         printer.warn(&format!("the backup lacks all keys of shard {shard}"));
@@ -232,7 +234,7 @@ pub(crate) fn warn_of_gaps(printer: Printer, head: &Head) {
     }
 }
 
-/// Adds the same to JSON.
+/// Adds the facts of `warn_of_gaps` to a JSON result.
 fn with_gaps(head: &Head, mut result: Value) -> Value {
     if !head.without_shards.is_empty() {
         result["without_shards"] = head.without_shards.clone().into();
@@ -246,7 +248,7 @@ fn with_gaps(head: &Head, mut result: Value) -> Value {
     result
 }
 
-/// Earlier releases ignore the scope of a request.
+/// Checks that the node has honored the requested scope. Releases before 0.5 ignore it.
 fn check_scope(head: &Head, scope: &BackupScope) -> Result<(), Failure> {
     let is_kept = match scope {
         BackupScope::WithoutShards(shards) => {

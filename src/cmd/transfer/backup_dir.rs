@@ -16,7 +16,8 @@ use crate::{
     service::FrozenState,
 };
 
-/// Writes the backup, which the caller must finish.
+/// Replays the directory's snapshot and log, and writes the resulting state as a backup. The caller
+/// must finish the returned target.
 pub(super) async fn write(
     printer: Printer,
     dir: &Path,
@@ -45,8 +46,9 @@ pub(super) async fn write(
     Ok((target, head, end))
 }
 
-/// Refuses a target in the data directory.
+/// Refuses a backup file inside the data directory.
 pub(super) fn check_outside(dir: &Path, file: &Path) -> Result<(), Failure> {
+    // The file need not exist yet, so its nearest existing ancestor is compared.
     let beside = std::path::absolute(file).ok().filter(|_| file != Path::new("-"));
     let place = beside.and_then(|file| file.ancestors().find_map(|one| one.canonicalize().ok()));
     match place.zip(dir.canonicalize().ok()) {
@@ -64,13 +66,14 @@ fn broken(error: BackupError) -> Failure {
     Failure::Input(format!("the directory gives no backup: {error}"))
 }
 
-/// Decodes a backup on its way to the target.
+/// A writer that passes a backup to the target, and decodes it to verify it and to count its keys.
 struct Verified<'a> {
     target: &'a mut Target,
     decoder: Decoder,
     progress: Progress,
     keys: u64,
     bytes: u64,
+    /// Why the last write failed. `Write` can return only an `io::Error`.
     failure: Option<Failure>,
 }
 

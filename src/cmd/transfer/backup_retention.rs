@@ -35,8 +35,9 @@ pub(super) fn remove_old(
         error,
     };
     let mut paths = finished_backups(directory).map_err(failed)?;
-    // A wrong clock may have given later names to earlier backups.
+    // The new backup counts as the newest, even if a wrong clock gave later names to earlier ones.
     paths.sort_by_key(|path| path == made);
+    // The newest first. A damaged backup has no head.
     let mut backups: Vec<(PathBuf, Option<Head>)> = Vec::new();
     for path in paths.into_iter().rev() {
         let newest = backups.first().and_then(|(_, head)| head.as_ref());
@@ -71,8 +72,9 @@ pub(super) fn remove_old(
     Ok(removed)
 }
 
-/// The head of a backup, without keys if it has only scripts and functions. The whole file is
-/// verified, unless it `is_trusted`: it is new, or a newer one succeeds it.
+/// Reads the head of a backup. Its `keys` is 0 if the backup has only scripts and functions.
+/// Verifies the whole file, but stops at the first data if the head `is_trusted`: the backup is the
+/// new one, or the new one succeeds it.
 fn usable_head(path: &Path, is_trusted: impl Fn(&Head) -> bool) -> Result<Head, Failure> {
     let mut source = Source::open(path)?;
     let head = source.head()?;
@@ -80,7 +82,7 @@ fn usable_head(path: &Path, is_trusted: impl Fn(&Head) -> bool) -> Result<Head, 
     while !(is_trusted && has_data)
         && let Some(BackupSection::Keys(keys)) = source.next()?
     {
-        // Applications load their scripts as soon as they connect.
+        // Applications load their scripts as soon as they connect, so an empty cluster has some.
         let is_data =
             |of: &KeyspaceHead| ![SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE].contains(&&*of.name);
         has_data |= head.keyspaces.get(keys.keyspace).is_some_and(is_data);
@@ -93,9 +95,9 @@ fn succeeds(newer: &Head, older: &Head) -> bool {
     newer.keys > 0 && newer.is_of_same_cluster(older)
 }
 
-/// The indexes after the first `keep` of the backups that have keys and no successor: the
-/// newest, and then those with the most keys. `heads` begin with the newest backup, and a damaged
-/// one has none.
+/// The indexes, from `keep` on, of the backups that have keys and that no newer backup succeeds.
+/// The newest of them comes first, and the others follow by descending number of keys. `heads`
+/// begins with the newest backup, and has `None` for a damaged one.
 fn last_of_earlier_clusters(heads: &[Option<&Head>], keep: usize) -> Vec<usize> {
     let is_last = |index: &usize| {
         heads[*index].is_some_and(|head| {

@@ -45,7 +45,7 @@ impl Source {
             return Ok(Self::new(Box::new(opened), name, None));
         }
         let identity = FileIdentity::of(&opened).map_err(failed)?;
-        // The identity has read the beginning.
+        // Computing the identity has moved the file's position.
         let again = File::open(path).map_err(failed)?;
         Ok(Self::new(Box::new(again), name, Some(identity)))
     }
@@ -65,7 +65,7 @@ impl Source {
         self.at
     }
 
-    /// The first part.
+    /// Reads the backup's head, which is its first part.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -101,7 +101,7 @@ impl Source {
         }
     }
 
-    /// The sums of a backup that was read to its end.
+    /// The totals of a backup that was read to its end.
     ///
     /// # Errors
     /// If it is not complete.
@@ -115,7 +115,8 @@ impl Source {
     }
 }
 
-/// Says which backups a directory has. The image has no shell that could list a volume.
+/// The error for a path that is a directory. It lists the backups there, because the container
+/// image has no shell that could list a volume.
 fn directory_error(directory: &Path) -> io::Error {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries.flatten(),

@@ -21,10 +21,10 @@ use crate::{
 
 /// What the names of backups in a directory begin and end with.
 const NAME: (&str, &str) = ("larder-", ".backup");
-/// What an unfinished file is called, after the name of the finished one.
+/// The suffix of a backup's file name while it is being written.
 pub(super) const UNFINISHED: &str = ".unfinished";
 
-/// An open target.
+/// The open destination of a backup.
 pub(crate) enum Target {
     /// Standard output, a named pipe or a device.
     Pipe {
@@ -33,7 +33,7 @@ pub(crate) enum Target {
         /// Whether anything was written.
         begun: bool,
     },
-    /// A file under a temporary name.
+    /// A file under a temporary name. `path` is its final name, and is empty after `finish`.
     File { file: SteadyFile, temporary: PathBuf, path: PathBuf },
 }
 
@@ -135,8 +135,8 @@ impl Drop for Target {
     }
 }
 
-/// The backups of a directory that are named by their time, the oldest first. Removes what
-/// interrupted ones have left.
+/// The backups of a directory that are named by their time, the oldest first. Also removes the
+/// unfinished files of interrupted backups.
 ///
 /// # Errors
 /// If the directory cannot be read, or such a file cannot be removed.
@@ -155,7 +155,7 @@ pub(super) fn finished_backups(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// The result of syncing a directory. Windows shares cannot do that, but have the file.
+/// Ignores the error of a filesystem that cannot sync a directory, such as a Windows share.
 fn durable_name(synced: io::Result<()>) -> io::Result<()> {
     match synced {
         Err(error)

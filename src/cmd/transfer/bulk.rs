@@ -2,15 +2,15 @@
 //!
 //! [`Bulk`] collects keys into batches and keeps several of them in flight. Each batch is applied
 //! exactly once, so a lost answer neither writes a key a second time over a later write of another
-//! client, nor counts it twice. A spread keyspace is an [exception](super::sending). A collection
-//! that needs several requests is [gathered](super::gathering).
+//! client, nor counts it twice. A spread keyspace is an [exception](super::sending). A *large*
+//! collection needs several requests, and is [gathered](super::gathering) under a temporary key.
 //!
 //! # Invariants
 //! - Between two calls, the keys in flight take at most [`IN_FLIGHT_BYTES`] of memory.
 //! - Two writes to the same key keep their order.
 //! - Unless [`BulkOptions::evict`] is set, no key of the cluster is [evicted](super::room).
-//! - Every key ends in [`Bulk::record`]. A key that is refused for its own sake stops no other key,
-//!   and a full keyspace stops only its own keys.
+//! - Every key ends in [`Bulk::record`]. An invalid or oversized key stops no other key, and a full
+//!   keyspace stops only its own keys.
 //! - [`Bulk::position`] never passes a key that is not written.
 
 use std::{
@@ -76,7 +76,8 @@ pub(crate) struct BulkCounts {
     pub(crate) expired: u64,
 }
 
-/// A key that the cluster refuses for its own sake.
+/// A key that the cluster refuses because of the key itself, such as for its size, and not because
+/// the keyspace is full.
 #[derive(Debug)]
 pub(crate) struct RefusedKey {
     pub(crate) keyspace: Arc<str>,
@@ -95,13 +96,14 @@ pub(crate) struct FullKeyspace {
     pub(crate) unwritten: u64,
 }
 
-/// Different keys that are not sent yet.
+/// The next batch, which is not sent yet. It has each key only once.
 #[derive(Default)]
 struct Batch {
     keys: Vec<BulkKey>,
+    /// The index of each key in `keys`.
     indexes: HashMap<Bytes, usize>,
     bytes: usize,
-    /// The position before its first key.
+    /// The input position before the first key; `None` while the batch is empty.
     begin: Option<Position>,
 }
 
@@ -115,10 +117,11 @@ struct Flight {
 /// The number of a batch, and the outcomes of its keys.
 type Answer = Result<(u64, Vec<KeyResult>), ClientError>;
 
-/// A key of which further elements follow.
+/// A collection whose further elements come with the next call of `write`.
 enum PartialKey {
-    /// They may still fit into one request.
+    /// The elements so far. They are buffered, because the whole may still fit into one request.
     Small(BulkKey),
+    /// The elements so far have been passed on to the temporary key.
     Large(Box<Gathering>),
 }
 
@@ -128,11 +131,12 @@ pub(crate) struct Bulk {
     /// The keyspace of all keys that are not answered. `sender` and `room` belong to it.
     keyspace: Arc<str>,
     sender: Sender,
+    /// Tracks the free memory of the keyspace, to avoid evictions.
     room: Room,
     batch: Batch,
     partial: Option<PartialKey>,
     tasks: JoinSet<Answer>,
-    /// By their numbers.
+    /// The batches in flight, by their numbers.
     flights: BTreeMap<u64, Flight>,
     sent_batches: u64,
     /// The keys of `flights`.
@@ -144,6 +148,7 @@ pub(crate) struct Bulk {
     counts: BulkCounts,
     refused: Vec<RefusedKey>,
     full: BTreeMap<Arc<str>, FullKeyspace>,
+    /// The versions of all written values.
     versions: Versions,
     last_keys: LastKeys,
 }
@@ -231,7 +236,8 @@ impl Bulk {
         self.wait_until(|bulk| bulk.flights.is_empty()).await
     }
 
-    /// The same at the end. The session would otherwise take memory until it ages out.
+    /// Sends everything, waits for all answers, and closes the session, which would otherwise take
+    /// memory until it ages out.
     ///
     /// # Errors
     /// As [`Self::write`].
@@ -257,7 +263,7 @@ impl Bulk {
         [self.gap, oldest, self.batch.begin].into_iter().flatten().fold(self.mark, Ord::min)
     }
 
-    /// The last key that each keyspace has got, or else one that it has kept.
+    /// For each keyspace, the last written key. If none was written, a key that kept its value.
     pub(crate) fn last_keys(&self) -> &LastKeys {
         &self.last_keys
     }
@@ -334,11 +340,12 @@ impl Bulk {
         self.record(result, self.mark).await
     }
 
+    /// Sends the current batch, without the keys for which the keyspace has no memory.
     async fn send(&mut self) -> Result<(), ClientError> {
         let Some(begin) = self.batch.begin else { return Ok(()) };
         self.wait_until(Self::may_send).await?;
         if !self.room.spend(&self.batch.keys).await {
-            // Only then does the cluster count all that was sent.
+            // The keys may not fit. The cluster's usage is exact only while no write is in flight.
             self.wait_until(|bulk| bulk.flights.is_empty()).await?;
             let fits = self.room.admit(&self.batch.keys, self.options.replace).await?;
             for (key, fits) in mem::take(&mut self.batch.keys).into_iter().zip(fits) {
@@ -362,6 +369,7 @@ impl Bulk {
         self.wait_until(|bulk| bulk.bytes_in_flight() <= IN_FLIGHT_BYTES).await
     }
 
+    /// Whether the limits allow another batch, and no batch in flight writes one of its keys.
     fn may_send(&self) -> bool {
         self.flights.len() < self.options.in_flight
             && self.bytes_in_flight() + self.batch.bytes <= IN_FLIGHT_BYTES
@@ -384,6 +392,7 @@ impl Bulk {
         }
     }
 
+    /// Records the outcomes of an answered batch, and ends its flight.
     async fn finish(&mut self, answer: Result<Answer, JoinError>) -> Result<(), ClientError> {
         let (number, results) = answer.map_err(|error| {
             ClientError::OutcomeUnknown(format!("a request was aborted: {error}"))
@@ -398,7 +407,7 @@ impl Bulk {
         Ok(())
     }
 
-    /// Counts what has become of a key, which follows the position `begin`.
+    /// Counts the outcome of a key. `begin` is an input position before that key.
     async fn record(&mut self, result: KeyResult, begin: Position) -> Result<(), ClientError> {
         let KeyResult { key, size, outcome } = result;
         match outcome {
@@ -415,6 +424,7 @@ impl Bulk {
             KeyOutcome::Expired => self.counts.expired += 1,
             KeyOutcome::Refused(error) => {
                 self.gap = Some(self.gap.map_or(begin, |gap| gap.min(begin)));
+                // `Some` if the key itself is at fault, and `None` if the keyspace is full.
                 let own_cause = match error.is_no_room() {
                     true => self.room.excess(&key, size).await?,
                     false => Some(error.to_string()),

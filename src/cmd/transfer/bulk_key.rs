@@ -1,4 +1,5 @@
-//! A key on its way into the cluster, and its two sizes: in the state, and in this process.
+//! A key that `Bulk` writes, and its two sizes: the *counted* bytes, which count against the
+//! keyspace's max memory, and the memory that it takes in this process.
 
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ impl Expiry {
     }
 }
 
-/// What decides the counted bytes of a value, once it is [`fitting`] and written.
+/// The size from which a value's counted bytes follow, once the value is [`fitting`] and written.
 pub(crate) fn size(value: &AnyValue) -> ValueSize {
     match value {
         AnyValue::String(value) => ValueSize::of_string(value.len()),
@@ -85,13 +86,14 @@ pub(super) fn grown(mut size: ValueSize, kind: ElementsType, elements: &[Element
     size
 }
 
-/// `None` if the hash does not fit into one value.
+/// The size of a hash that is packed into one value; `None` if it is too large for that.
 fn packed_size(hash: &Hash) -> Option<ValueSize> {
     let size = ValueSize::of_hash(hash.iter().map(|(name, value)| (&name[..], &value[..])));
     (hash.len() <= MAX_HASH_FIELDS && size.length()? <= MAX_VALUE_BYTES).then_some(size)
 }
 
-/// The same value. A hash that does not fit into one value becomes elements.
+/// Converts a hash that is too large to be packed into one value to a collection of elements.
+/// Returns any other value unchanged.
 pub(crate) fn fitting(value: AnyValue) -> AnyValue {
     match value {
         AnyValue::Hash(hash) if packed_size(&hash).is_none() => {
@@ -113,7 +115,7 @@ pub(crate) fn memory_bytes(value: &AnyValue) -> usize {
     }
 }
 
-/// The same for one element.
+/// About the memory that an element takes in this process.
 pub(super) fn element_bytes(element: &Element) -> usize {
     element.name.len() + element.value.len() + ELEMENT_OVERHEAD_BYTES
 }

@@ -8,14 +8,14 @@ use crate::{
     state::{DEFAULT_KEYSPACE_NAME, FEATURE_LEVEL, PartitionSet, ValueSize, partition},
 };
 
-/// The memory of a keyspace at one moment. The default has no limit.
+/// The max memory and the free memory of a keyspace at one moment. `Default` means no limit.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Capacity {
     /// The keyspace whose max memory applies: "default" for a database without one of its own.
     pub(crate) owner: String,
     /// Whether the policy evicts keys. Otherwise the cluster refuses what does not fit.
     pub(crate) evicts: bool,
-    /// One for each shard on which the keyspace has a cap.
+    /// One for each shard on which the keyspace has a max memory.
     pub(crate) shares: Vec<Share>,
 }
 
@@ -23,9 +23,10 @@ pub(crate) struct Capacity {
 #[derive(Debug, Clone)]
 pub(crate) struct Share {
     pub(crate) shard: u32,
+    /// The partitions on this shard; all of them unless the keyspace is spread.
     partitions: PartitionSet,
     pub(crate) free: u64,
-    /// With what the other databases have of a shared max memory.
+    /// The max memory. If databases share it, this includes the bytes that the others use.
     pub(crate) cap: u64,
 }
 
@@ -37,6 +38,7 @@ impl Capacity {
     pub(crate) async fn of(client: &Client, name: &str) -> Result<Option<Self>, ClientError> {
         let all = client.keyspaces().await?.keyspaces;
         let Some(keyspace) = find_keyspace(&all, name) else { return Ok(None) };
+        // The numbered databases and "default" may share one max memory. They are its members.
         let is_shared = shares_default_memory(&keyspace);
         let is_member =
             |one: &&Keyspace| one.name == name || is_shared && shares_default_memory(one);
@@ -75,7 +77,8 @@ impl Capacity {
         self.shares.iter().find(|share| share.partitions.has(partition))
     }
 
-    /// Counts a write of `added` bytes that replaces `freed` bytes, if it fits.
+    /// If a write of `added` bytes that frees `freed` bytes fits, deducts it from the free memory
+    /// and returns true.
     pub(super) fn take(&mut self, key: &[u8], added: u64, freed: u64) -> bool {
         let partition = partition(key);
         let share = self.shares.iter_mut().find(|share| share.partitions.has(partition));
@@ -104,7 +107,7 @@ impl Capacity {
     }
 }
 
-/// What each shard has of a keyspace.
+/// The usage and limit of a keyspace on each shard that holds it, with the shard's number.
 async fn placements(
     client: &Client,
     keyspace: &Keyspace,
@@ -120,8 +123,8 @@ async fn placements(
     Ok(shards.filter_map(|shard| Some((shard.number, of_name(shard.keyspaces)?))).collect())
 }
 
-/// The feature level, which decides how keys are counted. If no node tells it, the next request
-/// says why.
+/// The cluster's feature level, which decides how the bytes of keys are counted. If no node
+/// replies, returns this release's level: the caller's next request then reports the error.
 pub(crate) async fn feature_level(client: &Client) -> u32 {
     let endpoints = client.endpoints();
     let answers = endpoints.iter().map(|endpoint| Box::pin(client.status(endpoint)));

@@ -50,9 +50,11 @@ pub(crate) struct Position {
     pub(crate) offset: u64,
 }
 
-/// A written key for each keyspace, by its name. A flush or a drop removes that key, too.
+/// One written key for each keyspace, by the keyspace's name. If that key is gone, the keyspace may
+/// have been flushed or dropped, so the checkpoint is not valid.
 pub(crate) type LastKeys = BTreeMap<String, Vec<u8>>;
 
+/// The content of a checkpoint file, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     version: u32,
@@ -69,11 +71,12 @@ pub(crate) struct Checkpoint {
     path: PathBuf,
     cluster_id: String,
     file: FileIdentity,
-    /// Those of the earlier runs that this one continues.
+    /// The last keys of the earlier runs that this one continues.
     last_keys: LastKeys,
 }
 
-/// Identifies the cluster. Its id outlasts the loss of a shard, and the written keys do not.
+/// Identifies the cluster. Its id survives the loss of a shard, but the written keys do not. So the
+/// identity includes the number of such losses, each of which skips `LOST_SHARD_REVISIONS`.
 ///
 /// # Errors
 /// If no node replies.
@@ -85,12 +88,12 @@ pub(crate) async fn cluster_identity(client: &Client) -> Result<String, ClientEr
     })
 }
 
-/// The first keyspace that lacks its key.
+/// The first keyspace that no longer has its key of `keys`.
 async fn emptied(client: &Client, keys: &LastKeys) -> Result<Option<String>, ClientError> {
     for (keyspace, key) in keys {
         let is_gone = match exists(&client.keyspace(keyspace), &key.clone().into()).await {
             Err(error) if error.is_no_keyspace() => true,
-            // The writes will say so, if they are denied too.
+            // The role may not read the key. If it may not write either, the writes report that.
             Err(error) if error.code() == Code::PermissionDenied => false,
             exists => !exists?,
         };
@@ -137,7 +140,8 @@ impl Checkpoint {
         self.file.length
     }
 
-    /// Where an earlier run has stopped. Says why if the checkpoint is not valid.
+    /// The position at which an earlier run stopped; `None` without a valid checkpoint. Prints why
+    /// a checkpoint is ignored.
     ///
     /// # Errors
     /// If no node replies.
@@ -162,6 +166,7 @@ impl Checkpoint {
         Ok(None)
     }
 
+    /// Reads the checkpoint file, if it exists. The error says why it does not apply to this run.
     fn read(&self) -> Result<Option<Record>, String> {
         let file = match File::open(&self.path) {
             Ok(file) => file,

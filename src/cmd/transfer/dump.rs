@@ -1,4 +1,5 @@
-//! `dump`: exports keys as JSON lines, which `load` imports.
+//! `dump`: exports the keys of a keyspace as JSON lines, which `load` imports, or as Redis
+//! commands. With `--redis --all`, it exports all numbered databases and the function libraries.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -96,7 +97,7 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: DumpArgs) -> Re
     Ok(())
 }
 
-/// Only shard 0 knows of every creation.
+/// Whether the list may be incomplete: shard 0 has not replied, and only it knows every keyspace.
 fn may_lack_keyspaces(all: &Keyspaces) -> bool {
     all.unanswered.iter().any(|name| name == "shard 0")
 }
@@ -111,20 +112,24 @@ struct Dump<'a> {
 }
 
 impl Dump<'_> {
-    /// `kubectl exec -it POD -- larder dump > FILE` gives both outputs one terminal, so one file.
+    /// Prints a note, unless standard output is a terminal. In
+    /// `kubectl exec -it POD -- larder dump > FILE`, both outputs share one terminal, so the note
+    /// would end up in the dump.
     fn note(&self, message: &str) {
         if !io::stdout().is_terminal() {
             self.printer.note(message);
         }
     }
 
-    /// The same for what the dump lacks.
+    /// Prints a warning, on the same condition as `note`.
     fn warn(&self, message: &str) {
         if !io::stdout().is_terminal() {
             self.printer.warn(message);
         }
     }
 
+    /// Warns of the keyspaces among `others` that may have keys, because the dump lacks them.
+    /// `unanswered` names the shards that have not replied, whose numbers of keys are unknown.
     fn note_left_out<'a>(
         &self,
         others: impl Iterator<Item = &'a Keyspace>,
@@ -160,7 +165,7 @@ impl Dump<'_> {
             return self.libraries(&client).await;
         }
         let Some(database) = database_of_keyspace(&keyspace.name) else { return Ok(()) };
-        // Its number of keys may be old, or unknown.
+        // Scan even a keyspace that seems empty: its number of keys may be old, or unknown.
         self.keys(&client, Some(database)).await.map_err(|failure| match failure {
             Failure::Client(cause) => {
                 let shard = keyspace.shard;
@@ -174,14 +179,14 @@ impl Dump<'_> {
         })
     }
 
-    /// Writes all that Redis can hold.
+    /// Writes all that Redis can hold: the numbered databases and the function libraries.
     async fn everything(&mut self, client: &Client) -> Result<(), Failure> {
         let mut all = client.keyspaces().await?;
         for keyspace in &all.keyspaces {
             self.keyspace(client, keyspace).await?;
         }
         if may_lack_keyspaces(&all) {
-            // Database 0 is on shard 0, so that shard is probably back.
+            // Shard 0 is probably back, because it has database 0. List the keyspaces again.
             let written = BTreeSet::from_iter(all.keyspaces.into_iter().map(|one| one.name));
             all = client.keyspaces().await?;
             for keyspace in all.keyspaces.iter().filter(|one| !written.contains(&one.name)) {
@@ -199,7 +204,7 @@ impl Dump<'_> {
         for role in self.args.libraries_of.iter().filter(|role| !self.owners.contains(*role)) {
             self.warn(&format!("the role {role} has no function library; check --libraries-of"));
         }
-        // Only an administrator may list sessions.
+        // Listing the sessions tests whether the token is an administrator's.
         if client.sessions().await.is_err_and(|error| error.code() == Code::PermissionDenied) {
             self.warn(
                 "this dump has only what the token's role may read; use an administrator's token \
@@ -209,6 +214,8 @@ impl Dump<'_> {
         Ok(())
     }
 
+    /// Writes a `FUNCTION LOAD` for each shared library, and for those of the roles in
+    /// `--libraries-of`.
     async fn libraries(&mut self, client: &Client) -> Result<(), Failure> {
         let (mut values, mut loaded) = (client.scan_any(ScanOptions::default()), BTreeMap::new());
         while let Some(entry) = values.try_next().await? {
@@ -222,7 +229,7 @@ impl Dump<'_> {
                         "not in this dump: the library {name} of the role {role}, because Redis \
                          would let every client run it; add --libraries-of {role} if you trust it"
                     ));
-                // The shared ones come first.
+                // Of libraries with the same name, the first wins. The shared ones come first.
                 } else if *loaded.entry(name.clone()).or_insert(code.clone()) != code {
                     self.warn(&format!(
                         "not in this dump: the library {name} of the role {}, because another one \
@@ -259,7 +266,7 @@ impl Dump<'_> {
                     entry.revision
                 ));
             }
-            // Redis may not have the number of an empty database.
+            // SELECT only before the first key: Redis may have fewer databases than Larder.
             if let Some(number) = database.filter(|_| revision.is_none()) {
                 self.command(&[b"SELECT", number.to_string().as_bytes()])?;
             }

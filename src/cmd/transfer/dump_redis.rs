@@ -9,7 +9,7 @@ use crate::{
     state::{EntryId, Removed, StreamMetadata, fields_of_entry},
 };
 
-/// Elements in a command for Redis.
+/// The most elements in one command.
 const ELEMENTS: usize = 1000;
 
 /// The commands that write a key to Redis.
@@ -39,6 +39,7 @@ pub(crate) fn redis_commands(entry: &AnyEntry) -> Vec<u8> {
                 let words: Vec<_> = [command, key].into_iter().chain(words).collect();
                 redis_request(&mut commands, &words);
             }
+            // The score of a hash field is its TTL in milliseconds, or 0 if it has none.
             for one in elements.iter().filter(|one| *kind == ElementsType::Hash && one.score > 0.0)
             {
                 let ttl = one.score.to_string();
@@ -61,7 +62,8 @@ pub(crate) fn redis_commands(entry: &AnyEntry) -> Vec<u8> {
     commands
 }
 
-/// The commands that write a stream.
+/// Appends the commands that write a stream. Its elements are its entries and its *marks*, the
+/// stream metadata: the last ID, consumer groups, consumers and pending entries.
 fn write_stream(commands: &mut Vec<u8>, key: &[u8], elements: &[Element]) {
     let elements = || elements.iter().map(|one| &one.value[..]);
     let marks: Vec<_> = elements().filter_map(StreamMetadata::of).collect();
@@ -93,7 +95,8 @@ fn write_stream(commands: &mut Vec<u8>, key: &[u8], elements: &[Element]) {
         redis_request(commands, &words);
     }
     marks.iter().for_each(|mark| write_mark(commands, key, *mark));
-    // Only XDEL changes max-deleted-entry-id, so XTRIM removes what it can.
+    // Remove the placeholders. XDEL changes max-deleted-entry-id, so it takes only those after the
+    // first real entry, and XTRIM takes the others.
     let placeholders = entries.iter().filter(|(_, entry)| entry.is_none());
     for (id, _) in placeholders.filter(|(id, _)| first.is_some_and(|first| **id > first)) {
         redis_request(commands, &[b"XDEL", key, id.to_string().as_bytes()]);
@@ -105,7 +108,7 @@ fn write_stream(commands: &mut Vec<u8>, key: &[u8], elements: &[Element]) {
     let [last, deleted] = [last, removed.deleted].map(|id| id.to_string());
     let added = removed.count.saturating_add(length as u64).to_string();
     redis_request(commands, &[b"XSETID", key, last.as_bytes()]);
-    // A command of its own, because Redis 6 refuses it.
+    // The counters need a second XSETID, because Redis 6 refuses these options.
     if removed != Removed::default() || entries.len() > length {
         let counters = [b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", deleted.as_bytes()];
         let words: Vec<_> = [b"XSETID", key, last.as_bytes()].into_iter().chain(counters).collect();

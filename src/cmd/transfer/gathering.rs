@@ -1,11 +1,11 @@
 //! Writes a collection with more elements than a request can have.
 //!
-//! They gather under another key, so that nobody sees a part of them. That key expires if the
-//! writer does not go on. It has the hash slot of the target, because a spread keyspace renames
-//! only within a slot.
+//! The elements *gather* under a temporary key, which is renamed to the target key at the end. So
+//! no client sees a partial collection. The temporary key expires if the writer stops. It has the
+//! hash slot of the target, because a spread keyspace renames only within a slot.
 //!
 //! The last element is added by the transaction that renames the key. An element counts more bytes
-//! than the other key's name has, so a new collection never needs more memory than in the end.
+//! than the temporary key's name has, so a new collection never needs more memory than in the end.
 
 use std::{mem, time::Duration};
 
@@ -28,45 +28,47 @@ use crate::{
     state::{MAX_HASH_FIELDS, ValueSize, slot},
 };
 
-/// How long the other key stays after the last elements.
+/// The TTL of the temporary key. Each write of elements renews it.
 const PATIENCE: Duration = Duration::from_secs(60 * 60);
 
-/// Send the next elements at this size. One more still fits below the limits of a request.
+/// A request is sent once its elements reach this size. One more element still fits below the
+/// limits of a request.
 const REQUEST_BYTES: usize = 1024 * 1024;
 
 /// A TTL may end this much earlier in the cluster than by the clock of this process.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// Elements on their way to their key.
+/// A large collection that is being written.
 pub(super) struct Gathering {
     sender: Sender,
     options: BulkOptions,
-    /// The key of these elements in the end.
+    /// The collection's final key.
     target: Bytes,
     expiry: Expiry,
-    /// Whether the target's present value stays until the end.
+    /// Whether the target's present value stays until the rename, so that both values need memory.
     needs_both: bool,
-    /// Where the elements are until then.
+    /// The temporary key.
     key: Bytes,
     kind: ElementsType,
-    /// Of all elements so far, also of those that are not written.
+    /// The size of all elements so far, also of those that are not written.
     size: ValueSize,
-    /// The counted bytes of `key`.
+    /// The counted bytes that were reserved for the temporary key.
     reserved: u64,
+    /// The number of elements that were sent to the temporary key.
     written: usize,
-    /// When the written fields of a hash expire, if that may be before the end.
+    /// When the written fields of a hash expire, if that may be before the rename.
     field_expiries: Vec<Instant>,
-    /// Once this is known, no further element is written.
+    /// Set once the target is known to be kept or refused. No further element is written then.
     outcome: Option<KeyOutcome>,
 }
 
-/// Hash tags of four letters. Each slot has one of them.
+/// All hash tags of four lowercase letters. They cover every hash slot.
 fn tags() -> impl Iterator<Item = [u8; 4]> {
     let tag = |number: u32| [0, 1, 2, 3].map(|at| b'a' + (number / 26_u32.pow(at) % 26) as u8);
     (0..26_u32.pow(4)).map(tag)
 }
 
-/// The key under which the elements of a target gather.
+/// The temporary key of a target. It is the same in every run.
 fn temporary_key(target: &[u8]) -> Bytes {
     let wanted = slot(target);
     let tag = tags().find(|tag| slot(tag) == wanted).unwrap_or_default();
@@ -110,7 +112,8 @@ impl Gathering {
         let client = &sender.once;
         // The name may share its buffer with a large element.
         let (target, key) = (Bytes::copy_from_slice(&first.key), temporary_key(&first.key));
-        // What an interrupted run has left takes the memory that this one needs.
+        // Delete the leftovers of an interrupted run, which take the memory that this one needs.
+        // This also shows whether the role may write the temporary key.
         let is_denied = match client.delete(key.clone()).await {
             Err(error) if error.code() == Code::PermissionDenied => true,
             deleted => deleted.map(|_| false)?,
@@ -158,7 +161,7 @@ impl Gathering {
         Ok(())
     }
 
-    /// Writes the last elements, and gives all of them to their key.
+    /// Writes the last elements, and renames the temporary key to the target.
     pub(super) async fn finish(
         &mut self,
         room: &mut Room,
@@ -187,6 +190,7 @@ impl Gathering {
         Ok(KeyResult { key: self.target.clone(), size: self.size, outcome })
     }
 
+    /// Reserves memory for the elements, and sends them in as many requests as they need.
     async fn write(&mut self, room: &mut Room, elements: Vec<Element>) -> Result<(), ClientError> {
         let counted = room.counted(&self.key, self.size).await;
         room.reserve(&self.key, counted - mem::replace(&mut self.reserved, counted)).await?;
@@ -202,6 +206,7 @@ impl Gathering {
         if next.is_empty() { Ok(()) } else { self.send(next).await }
     }
 
+    /// Creates the temporary key with these elements, or adds them to it.
     async fn send(&mut self, elements: Vec<Element>) -> Result<(), ClientError> {
         let (key, is_first) = (self.key.clone(), self.written == 0);
         self.written += elements.len();
@@ -218,6 +223,7 @@ impl Gathering {
         Ok(())
     }
 
+    /// Gives the temporary key the target's TTL. Then renames it and adds `last`, atomically.
     async fn rename(
         &self,
         room: &mut Room,
@@ -241,6 +247,8 @@ impl Gathering {
         {
             return Ok(KeyOutcome::Written(version));
         }
+        // Nothing was renamed. Either the temporary key is gone (it or all its fields have expired,
+        // or it was evicted), or the target exists and must not be replaced.
         if !exists(&self.sender.once, &self.key).await? {
             let has_passed = |ttl: Duration| ttl <= begun.elapsed() + CLOCK_TOLERANCE;
             if !ttl.is_some_and(has_passed) {
@@ -267,7 +275,8 @@ impl Gathering {
         results.pop().map(|result| result.outcome).ok_or_else(elements_missing)
     }
 
-    /// Fails if elements were evicted meanwhile.
+    /// Fails unless the temporary key has all written elements, except for expired fields. An
+    /// eviction or a duplicate element lowers the count.
     async fn make_sure_of_all(&self) -> Result<(), ClientError> {
         let all = Look::Count(Part::ALL);
         let found = self.sender.once.look(self.key.clone(), self.kind, all).await?.number;
@@ -284,10 +293,10 @@ impl Gathering {
         self.field_expiries.iter().filter(|at| **at <= now).count()
     }
 
-    /// Deletes what was written, which would take memory until it expires.
+    /// Deletes the temporary key after an error, and returns the target as refused.
     ///
     /// # Errors
-    /// The same error, unless it is due to this key.
+    /// `error` itself, unless it is due to this key.
     async fn give_up(&self, error: ClientError) -> Result<KeyOutcome, ClientError> {
         // The first error says more than a second one.
         let _ = self.sender.once.delete(self.key.clone()).await;

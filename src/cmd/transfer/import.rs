@@ -138,7 +138,7 @@ struct Job<'a> {
     source: Discovery,
     client: &'a Client,
     keyspace: String,
-    /// Whether the command has other jobs, or may have.
+    /// Whether `--all` is given, so that there may be other jobs.
     is_one_of_all: bool,
     prefix: &'a [u8],
     rules: Rules,
@@ -159,7 +159,8 @@ impl Job<'_> {
     fn target(&self) -> Target {
         let options = BulkOptions {
             replace: self.rules.replace,
-            // The source has the value, and no application reads it here yet.
+            // With `--follow`, the source still has the value, and no application reads it from
+            // Larder yet.
             deletes_first: self.rules.follow,
             evict: self.evict,
             ..BulkOptions::new(self.patience)
@@ -193,8 +194,9 @@ struct Import<'a> {
     args: &'a ImportArgs,
     address: Address,
     rules: Rules,
+    /// What the source has besides the copied databases, and its eviction policies.
     left_out: LeftOut,
-    /// Only a dry run has one.
+    /// Predicts whether the keys fit. Only a dry run has one.
     forecast: Option<Forecast>,
 }
 
@@ -257,7 +259,7 @@ pub(crate) async fn run(
         failures = import.follow(&databases).await?;
         to_copy.clear();
         if args.all {
-            // These have got their first keys meanwhile.
+            // Databases that got their first keys meanwhile were not followed. Copy them once.
             let now = LeftOut::ask(&mut source.connect().await?.links).await?.databases;
             to_copy.extend(now.into_keys().filter(|database| !databases.contains(database)));
         }
@@ -265,7 +267,7 @@ pub(crate) async fn run(
     for database in to_copy {
         failures.extend(own_failure(import.copy(database).await)?);
     }
-    // A full keyspace decides the exit code.
+    // A full keyspace sorts last, and so decides the exit code.
     failures.sort_by_key(is_full);
     let Some(worst) = failures.pop() else { return Ok(()) };
     failures.iter().for_each(|failure| printer.error(failure));
@@ -277,7 +279,8 @@ fn is_full(failure: &Failure) -> bool {
     matches!(failure, Failure::Stopped { cause, .. } if cause.is_no_room())
 }
 
-/// The failure of a job that does not stop the others.
+/// Returns `Ok(Some(failure))` for a failure that ends only its own job: a full keyspace, or a
+/// result that `conclude` rejects.
 ///
 /// # Errors
 /// Any other failure.
@@ -288,7 +291,8 @@ fn own_failure(result: Result<(), Failure>) -> Result<Option<Failure>, Failure> 
     }
 }
 
-/// The databases that have keys. They are no longer left out.
+/// The databases that `--all` imports. Takes them out of `left_out`. Unless this is a dry run,
+/// fails if a database lacks its keyspace and a write would not create it.
 async fn all_databases(
     client: &Client,
     printer: Printer,
@@ -422,7 +426,8 @@ impl<'a> Import<'a> {
         Ok(failures)
     }
 
-    /// Returns the warning. The copy itself reports a keyspace that is missing or unreachable.
+    /// Warns if the keyspace may evict keys that the source would keep, and returns the warning.
+    /// Ignores a missing or unreachable keyspace, which the copy itself reports.
     async fn warn_of_evictions(&self, job: &Job<'_>) -> Option<String> {
         if self.rules.is_comparison {
             return None;
@@ -436,7 +441,9 @@ impl<'a> Import<'a> {
         Some(warning)
     }
 
-    /// Prints the result. Fails if the two sides are not as the user wants them.
+    /// Prints the result of a job. Fails if keys do not fit, if `--verify` has found differences,
+    /// or if the source changed during the last comparison. `warning` is the eviction warning, and
+    /// `room` the free bytes of the keyspace in a dry run. Both go only into the JSON result.
     fn conclude(
         &self,
         job: &Job<'_>,

@@ -18,9 +18,10 @@ use crate::cmd::{
 /// The shortest time between two writes of the checkpoint.
 const CHECKPOINT_PERIOD: Duration = Duration::from_secs(1);
 
-/// Follows a [`Bulk`] that writes the keys of a file or a pipe.
+/// Tracks a [`Bulk`] that writes the keys of a file or a pipe: shows its progress, saves its
+/// checkpoint, and collects the keys that the cluster refuses.
 pub(super) struct InputProgress {
-    /// `None` for a pipe, and if it cannot be written.
+    /// `None` for a pipe, and once the checkpoint could not be written.
     checkpoint: Option<Checkpoint>,
     saved: Instant,
     display: Progress,
@@ -86,7 +87,7 @@ impl InputProgress {
     }
 }
 
-/// The refused keys, for programs.
+/// The refused keys as JSON.
 pub(super) fn skipped_json(refused: &[RefusedKey]) -> Value {
     let one = |refused: &RefusedKey| {
         let RefusedKey { keyspace, key, why, .. } = refused;

@@ -30,6 +30,7 @@ pub(crate) struct Line {
     pub(crate) ttl: Option<Duration>,
 }
 
+/// The JSON object of a line, before validation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields {
@@ -195,7 +196,8 @@ fn field(field: HashField) -> Result<(Bytes, Bytes), String> {
     Ok((name, bytes("value", field.value, field.value_base64)?))
 }
 
-/// A hash. Only elements can have a time to live.
+/// Converts a hash. If any field has a TTL, the fields become elements, whose scores are the TTLs
+/// in milliseconds (0 for none).
 fn hash(fields: Vec<HashField>) -> Result<AnyValue, String> {
     if fields.iter().all(|field| field.ttl_ms.is_none()) {
         let fields = fields.into_iter().map(field).collect::<Result<_, _>>()?;
@@ -213,7 +215,8 @@ fn hash(fields: Vec<HashField>) -> Result<AnyValue, String> {
     Ok(AnyValue::Elements(ElementsType::Hash, fields))
 }
 
-/// The entries of a stream, whose IDs must rise. Before them come its marks, whose ID is 0-0.
+/// Converts the entries of a stream, whose IDs must rise. Before them come its *marks*: the stream
+/// metadata, as sorted entries with the ID 0-0.
 fn stream(entries: Vec<EntryFields>) -> Result<Vec<Element>, String> {
     let (mut last, mut mark) = (EntryId::default(), Bytes::new());
     let entry = |EntryFields { id, fields }| {
@@ -255,6 +258,7 @@ fn elements(kind: ElementsType, elements: Vec<ElementFields>) -> Result<AnyValue
     Ok(AnyValue::Elements(kind, elements.into_iter().map(element).collect::<Result<_, String>>()?))
 }
 
+/// The data of the field `name` or `name_base64`. Exactly one of them must be present.
 fn bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes, String> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into()),

@@ -43,8 +43,8 @@ impl Lines {
         Ok(Self { input, encoding: Encoding::of(&start[..length]) })
     }
 
-    /// Reads the next line as UTF-8, with its end. Reads `most` bytes at most, and the rest with
-    /// the next call. Returns the number of bytes in the text, which is 0 at its end.
+    /// Reads the next line into `line` as UTF-8, with its newline. Reads at most `most` bytes, and
+    /// leaves the rest to the next call. Returns how many bytes of input it has read: 0 at the end.
     ///
     /// # Errors
     /// If the input fails, or has damaged UTF-16.
@@ -55,7 +55,7 @@ impl Lines {
             let ends = match self.encoding {
                 Encoding::Utf8 => true,
                 Encoding::Utf16Be => line.len().is_multiple_of(2) && line.ends_with(b"\0\n"),
-                // The newline is the first half of its character, or of another one.
+                // The byte 0x0A is the low byte of a code unit. It is a newline if 0 follows.
                 Encoding::Utf16Le if !line.len().is_multiple_of(2) => {
                     input.by_ref().take(1).read_to_end(line)?;
                     line.ends_with(b"\n\0")

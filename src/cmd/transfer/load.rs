@@ -144,8 +144,8 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Re
     Err(Failure::Stopped { cause: first.cause, message })
 }
 
-/// How many keys a keyspace has evicted so far, with those that share its memory. If that is
-/// unknown, the writes say why.
+/// How many keys a keyspace has evicted so far, together with the keyspaces that share its max
+/// memory. `None` if the keyspace or the cluster cannot be found, which the writes then report.
 async fn evictions(client: &Client, name: &str) -> Option<u64> {
     let all = client.keyspaces().await.ok()?.keyspaces;
     let found = find_keyspace(&all, name)?;

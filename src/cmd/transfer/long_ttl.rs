@@ -1,4 +1,4 @@
-//! Writes times to live above the limit of one write.
+//! Writes TTLs above the limit of one write.
 //!
 //! A key gets such a TTL by a date, such as the year 9999, or by being extended. The tools write it
 //! with the longest TTL that a write may give, and then extend it.

@@ -43,8 +43,9 @@ use crate::{
     time::{Clock, SystemClock},
 };
 
-/// A key in flight keeps its whole part of the backup in memory. The restore waits for all keys in
-/// flight after skipping this many bytes, which the writer does not count.
+/// After skipping this many bytes of keys, the restore waits for all keys in flight. A key in
+/// flight keeps its whole part of the backup in memory, and `Bulk` does not count the skipped keys
+/// of that part.
 const SKIPPED_BYTES: usize = 8 * 1024 * 1024;
 
 /// Restore a backup into a running cluster.
@@ -211,7 +212,8 @@ fn verify(printer: Printer, args: &RestoreArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where the keys of each keyspace go, in the order of the backup's head; `None` for nowhere.
+/// The destination of each keyspace, in the order of the backup's head; `None` if it is not
+/// restored.
 fn targets(head: &Head, selected: &[Selected]) -> Result<Vec<Option<Arc<str>>>, Failure> {
     let names: Vec<&str> = head.keyspaces.iter().map(|keyspace| &*keyspace.name).collect();
     if let Some(missing) = selected.iter().find(|one| !names.contains(&&*one.from)) {
@@ -229,8 +231,9 @@ fn targets(head: &Head, selected: &[Selected]) -> Result<Vec<Option<Arc<str>>>, 
     Ok(names.iter().map(target).collect())
 }
 
-/// The date by the clocks of the cluster, in milliseconds since 1970. This machine's clock counts
-/// only if the cluster has no backups yet, or the token is not an administrator's.
+/// The date by the cluster's clocks, in milliseconds since 1970. It comes from the head of a backup
+/// without keys. This host's clock counts only if the cluster's release cannot make backups, or the
+/// token is not an administrator's.
 async fn date(client: &Client) -> Result<i64, Failure> {
     let mut backup = match client.backup(true).await {
         Err(ClientError::Refused(refusal))
@@ -250,11 +253,13 @@ async fn date(client: &Client) -> Result<i64, Failure> {
     }
 }
 
-/// The keys on their way into the cluster.
+/// A restore that is writing keys.
 struct Restore<'a> {
     args: &'a RestoreArgs,
+    /// The destination of each keyspace of the backup; `None` if it is not restored.
     targets: Vec<Option<Arc<str>>>,
-    /// A moment, and its date in milliseconds since 1970.
+    /// An instant, and the cluster's date at that instant in milliseconds since 1970. The pair
+    /// converts the backup's expiry dates to instants.
     now: (Instant, i64),
     bulk: Bulk,
     /// Keys that had expired before they were sent.
@@ -276,6 +281,7 @@ impl Restore<'_> {
                 end => break end.map(drop),
             };
             parts += 1;
+            // For a backup, `lines` counts parts. An earlier run has written those up to `start`.
             if parts > start.lines {
                 self.write_part(source, keys).await?;
                 let read = Position { lines: parts, offset: source.at() };
@@ -286,6 +292,7 @@ impl Restore<'_> {
         ended
     }
 
+    /// Writes the selected, unexpired keys of one part of the backup.
     async fn write_part(&mut self, source: &Source, keys: Keys) -> Result<(), Failure> {
         let Some(target) = self.targets.get(keys.keyspace).cloned() else {
             let why = "a part belongs to an unknown keyspace";
@@ -375,10 +382,11 @@ fn length(BackupKey { key, value, .. }: &BackupKey) -> usize {
         }
 }
 
-/// A field of a hash, of which the backup has the date when it expires.
+/// Converts a hash field of the backup. Its expiry date becomes a TTL from `date_ms` on, which is
+/// stored as the element's score.
 fn field(element: &Bytes, date_ms: i64) -> Element {
     let Some((field, expires)) = Field::of_element(element) else { return Element::new("") };
-    // A field that has expired since the backup goes at once.
+    // 0 means no TTL, so a field that has expired since the backup gets 1 ms.
     let ttl_ms = expires.map_or(0, |at| at.0.saturating_sub(date_ms).max(1));
     let (name, value) = (element.slice_ref(field.name), element.slice_ref(field.value));
     Element { score: ttl_ms as f64, ..Element::field(name, value) }

@@ -1,4 +1,7 @@
-//! The limits and keyspaces of a backup, in the cluster that it is restored to.
+//! Applies the settings of a backup before `restore` writes its keys: the total max memory, and the
+//! keyspaces with their max memory (`cap`), eviction policy and shards.
+//!
+//! In this file, `saved` is a keyspace of the backup, and `own` or `present` one of the cluster.
 //!
 //! That cluster may have any number of shards, also fewer than the backup's.
 
@@ -22,10 +25,16 @@ use crate::{
     state::DEFAULT_KEYSPACE_NAME,
 };
 
-/// Creates the missing keyspaces with their settings. An empty cluster also takes the total cap if
-/// `whole` is set, and an empty "default" takes a policy that evicts no more than its own. With
-/// several shards, the new keyspaces are spread if they were before, and so are empty ones, such as
-/// those that the setting `keyspaces` declares. Then each setting that differs is reported.
+/// Applies the backup's settings, and then warns of each setting that still differs.
+///
+/// - An empty cluster without a total max memory takes the backup's, if `whole` is set.
+/// - Missing keyspaces are created with their settings.
+/// - An empty "default" takes the backup's policy, unless that evicts more keys than its own.
+/// - With several shards, a keyspace that was spread is spread again if it is new or empty, such as
+///   one that the setting `keyspaces` declares.
+///
+/// `targets` has the destination of each keyspace of `head`, or `None` to skip it. `whole` says
+/// that all keyspaces are restored.
 ///
 /// # Errors
 /// If the cluster refuses a setting. Each error says what to do before the next attempt.
@@ -37,7 +46,7 @@ pub(crate) async fn apply(
     whole: bool,
 ) -> Result<(), Failure> {
     let existing = client.keyspaces().await?.keyspaces;
-    // Applications load their scripts as soon as they connect.
+    // Scripts are no data: applications load them as soon as they connect.
     let has_data = |keyspace: &&Keyspace| {
         keyspace.keys > 0 && ![SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE].contains(&&*keyspace.name)
     };
@@ -57,7 +66,7 @@ pub(crate) async fn apply(
     for (saved, target) in head.keyspaces.iter().zip(targets) {
         let Some(name) = target else { continue };
         let present = existing.iter().find(|keyspace| keyspace.name == **name);
-        // Its first key creates it.
+        // A numbered database needs no creation, because its first key creates it.
         let is_database = saved.database || saved.name == DEFAULT_KEYSPACE_NAME;
         if present.is_none() && is_database && is_unused_database(client, name, b"").await? {
             continue;
@@ -74,7 +83,8 @@ pub(crate) async fn apply(
             let place = shard.map(|shard| format!(" on shard {shard}")).unwrap_or_default();
             printer.note(&format!("created the keyspace {name}{place}"));
         } else if let Some(database) = present.filter(|own| lacks_own_keyspace(own, saved)) {
-            // The database is on shard 0, whose memory may not suffice for others' keyspaces.
+            // The database is on shard 0, which may lack the memory for a keyspace that was on
+            // other shards.
             if !several || saved.shard == 0 && saved.spread_over <= 1 {
                 adopt(client, printer, database, saved).await?;
             }
@@ -91,6 +101,7 @@ pub(crate) async fn apply(
                         saved.policy
                     ));
                 }
+                // The cluster refuses the change, such as for a keyspace that its settings declare.
                 Err(declared) if declared.code() == Code::InvalidArgument => printer.warn(
                     &format!("the backup's policy {} is not restored: {declared}", saved.policy),
                 ),
@@ -104,7 +115,8 @@ pub(crate) async fn apply(
         let is_unused = is_new || (**name == saved.name && present.is_some_and(|it| it.keys == 0));
         let splits_multi = several && saved.spread_over > 1 && saved.split_multi;
         if is_unused && (spreads || splits_multi) {
-            // The backup's clients have kept the slot rule. Those of an existing keyspace may not.
+            // `force` only for a new keyspace: the backup's clients have kept the slot rule, but
+            // the clients of an existing keyspace may not.
             let split_multi = splits_multi.then_some(true);
             spread(client, printer, name, SpreadOptions { force: is_new, split_multi }).await?;
         } else if spreads {
@@ -130,15 +142,15 @@ pub(crate) async fn apply(
     Ok(())
 }
 
-/// Whether a numbered database was a keyspace with settings of its own, and now has those of
-/// "default". Any write of a client brings that about after a drop or a loss.
+/// Whether a numbered database had settings of its own in the backup, and now shares those of
+/// "default". That happens if a client writes to it after its keyspace was dropped or lost.
 fn lacks_own_keyspace(own: &Keyspace, saved: &KeyspaceHead) -> bool {
     let was_created = !saved.database && saved.name != DEFAULT_KEYSPACE_NAME;
     was_created && own.name != DEFAULT_KEYSPACE_NAME && shares_default_memory(own)
 }
 
-/// Creates the keyspace of a used database, unless that would evict its keys. After a refusal,
-/// [`differences`] says what to do.
+/// Turns a numbered database that is in use into a keyspace with the backup's settings, unless that
+/// would evict its keys. After a refusal, [`differences`] says what to do.
 async fn adopt(
     client: &Client,
     printer: Printer,
@@ -158,7 +170,8 @@ async fn adopt(
     Ok(())
 }
 
-/// Whether the backup's policy may replace the cluster's. A restore never removes a protection.
+/// Whether the backup's policy should replace the cluster's: it differs, and evicts no more keys. A
+/// restore never removes a protection.
 fn may_replace(own: Policy, saved: Policy) -> bool {
     let evicted = |policy| match policy {
         Policy::NoEviction => 0,
@@ -258,15 +271,16 @@ fn policy(saved: &KeyspaceHead) -> Result<Policy, Failure> {
     })
 }
 
-/// The cap for each of so many shards. A shard that stands for several of the backup's needs the
-/// caps of all of them.
+/// The total max memory for each shard, in a cluster of `shards` shards. A shard that stands for
+/// several of the backup's shards needs the max memory of all of them.
 fn cap_of_each(head: &Head, shards: usize) -> u64 {
     let used = |saved: &KeyspaceHead| (u64::from(saved.shard) + 1).max(saved.spread_over.into());
     let used = head.keyspaces.iter().map(used).max().unwrap_or(1);
     head.cap_bytes.saturating_mul(used.div_ceil(shards.max(1) as u64))
 }
 
-/// The cap of a keyspace that gets so many shards. That of a spread one applies on each.
+/// The max memory of a keyspace that will lie on `shards` shards. The limit applies on each shard,
+/// so it grows if there are fewer shards than before.
 fn cap_of(saved: &KeyspaceHead, shards: usize) -> u64 {
     let before = u64::from(saved.spread_over.max(1));
     saved.cap_bytes.saturating_mul(before.div_ceil(shards.max(1) as u64))
@@ -274,9 +288,9 @@ fn cap_of(saved: &KeyspaceHead, shards: usize) -> u64 {
 
 /// The numbers of all shards, in the order in which to try them for this keyspace.
 ///
-/// Shards that answer and have room come first. Among them, the keyspace's own comes first, and
-/// then those with the most room. Shards that are gone map to the present ones in turn, so the
-/// keyspaces stay spread.
+/// Shards that are reachable, are not draining and have enough free memory come first. Among them,
+/// the keyspace's former shard comes first, and then those with the most free memory. A former
+/// shard that is gone maps to a present one by modulo, so the keyspaces stay distributed.
 fn candidates(shards: &[Shard], saved: &KeyspaceHead) -> Vec<u32> {
     let own = shards.iter().find(|shard| shard.number == saved.shard);
     let own = own.or_else(|| shards.get((saved.shard as usize).checked_rem(shards.len())?));
@@ -301,7 +315,8 @@ async fn create(
     for &shard in shards {
         match client.create_keyspace_on(name, options, shard).await {
             Ok(_) => return Ok(Some(shard)),
-            // An earlier attempt whose answer was lost, or another keyspace of the backup.
+            // An earlier attempt whose answer was lost has created it, or another keyspace of the
+            // backup has the same destination.
             Err(error) if error.is_keyspace_exists() => return Ok(None),
             Err(error) if error.applied() == Applied::No && !error.is_unavailable() => {
                 refusal.get_or_insert(error);

@@ -1,5 +1,9 @@
 //! Keeps the writes of [`Bulk`](super::bulk::Bulk) to one keyspace from evicting keys.
 //!
+//! Asking the cluster for its free memory before each batch would be slow. So each answer yields an
+//! *allowance*, from which later writes are deducted. Once that is spent, the writer asks again,
+//! and checks its batch key by key. Sizes are *counted* bytes, as max memory counts them.
+//!
 //! Clients that fill the same keyspace meanwhile may still cause evictions.
 
 use std::sync::Arc;
@@ -17,9 +21,9 @@ use crate::{
     state::ValueSize,
 };
 
-/// Keys that are read at once, if a keyspace is nearly full.
+/// The most concurrent checks whether keys exist, if a keyspace is nearly full.
 const READS_IN_FLIGHT: usize = 32;
-/// The same for whole values, each of which may have the largest size.
+/// The most concurrent reads of whole values, each of which may have the largest size.
 const VALUES_IN_FLIGHT: usize = 2;
 
 /// What is known about the free memory of a keyspace.
@@ -27,8 +31,9 @@ pub(super) struct Room {
     client: Client,
     keyspace: Arc<str>,
     may_evict: bool,
+    /// The cluster's feature level, once it is known. It decides how bytes are counted.
     level: Option<u32>,
-    /// The last answer of the cluster, less the writes that it was asked for.
+    /// The cluster's last answer, less the writes that were admitted with that answer.
     capacity: Option<Capacity>,
     /// The bytes that may be sent before the cluster is asked again. This is only half of the free
     /// memory, because the allocator's rounding of new keys may lower the cap.
@@ -52,7 +57,8 @@ impl Room {
         size.counted(key, self.level().await)
     }
 
-    /// Counts keys that certainly fit. Otherwise [`Self::admit`] decides.
+    /// Deducts these keys from the allowance. Returns false if it does not cover them: then
+    /// [`Self::admit`] must decide.
     pub(super) async fn spend(&mut self, keys: &[BulkKey]) -> bool {
         if self.may_evict {
             return true;
@@ -61,7 +67,8 @@ impl Room {
         self.deduct(keys.iter().map(|one| size(&one.value).counted(&one.key, level)).sum())
     }
 
-    /// Whether each key fits after those before it. No write may be in flight.
+    /// Asks the cluster, and returns for each key whether it fits after those before it. No write
+    /// may be in flight.
     pub(super) async fn admit(
         &mut self,
         keys: &[BulkKey],
@@ -69,11 +76,13 @@ impl Room {
     ) -> Result<Vec<bool>, ClientError> {
         let (level, mut capacity) = (self.level().await, self.ask().await?);
         let sizes = || keys.iter().map(|one| (&one.key, size(&one.value).counted(&one.key, level)));
+        // First assume that all keys are new. A keyspace that does not evict refuses keys itself.
         let mut if_new = capacity.clone();
         if !capacity.evicts || sizes().all(|(key, bytes)| if_new.take(key, bytes, 0)) {
             self.remember(if_new);
             return Ok(vec![true; keys.len()]);
         }
+        // The keyspace is nearly full, so find out how many bytes each write frees.
         let client = &self.client;
         let freed = sizes().map(|(key, bytes)| async move {
             match replace {
@@ -90,7 +99,7 @@ impl Room {
         Ok(fits)
     }
 
-    /// Counts the growth of a key. No write may be in flight.
+    /// Reserves memory for a key to grow by `growth` bytes. No write may be in flight.
     ///
     /// # Errors
     /// NO_ROOM if it would evict keys.
@@ -160,11 +169,12 @@ impl Room {
         }
     }
 
-    /// If the keyspace is missing, the write says so.
+    /// Asks the cluster. A missing keyspace counts as unlimited, because the write reports it.
     async fn ask(&self) -> Result<Capacity, ClientError> {
         Ok(Capacity::of(&self.client, &self.keyspace).await?.unwrap_or_default())
     }
 
+    /// Stores a capacity, and derives the allowance from it.
     fn remember(&mut self, capacity: Capacity) {
         // The next keys may all go to the fullest shard.
         let least = capacity.shares.iter().map(|share| share.free / 2).min();
@@ -187,7 +197,7 @@ pub(super) async fn exists(client: &Client, key: &Bytes) -> Result<bool, ClientE
     }
 }
 
-/// The least bytes that a key counts now.
+/// A lower bound of the counted bytes of a key's present value; 0 if it has none.
 async fn stored_bytes(client: &Client, key: &Bytes, level: u32) -> Result<u64, ClientError> {
     let found = client.get_any(key.clone(), Consistency::default()).await?;
     Ok(found.map_or(0, |found| size(&found.value).counted(key, level)))

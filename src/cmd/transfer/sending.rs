@@ -60,11 +60,13 @@ pub(super) fn is_due_to_key(error: &ClientError) -> bool {
 /// The clients for one keyspace.
 #[derive(Clone)]
 pub(super) struct Sender {
-    /// Writes exactly once.
+    /// Writes exactly once, in a session.
     pub(super) once: Client,
+    /// Has no session.
     pub(super) plain: Client,
     keyspace: Arc<str>,
     patience: Duration,
+    /// Set once a batch has failed because the keyspace is spread. Later batches use `plain`.
     is_spread: Arc<AtomicBool>,
 }
 
@@ -88,7 +90,7 @@ impl Sender {
         }
     }
 
-    /// Writes different keys.
+    /// Writes a batch of distinct keys, and returns the outcome of each.
     pub(super) async fn store(
         &self,
         keys: Vec<BulkKey>,
@@ -124,8 +126,8 @@ impl Sender {
         Ok(results)
     }
 
-    /// The result of each write. One invalid operation makes a node refuse its whole batch, so they
-    /// are then sent one by one.
+    /// Sends writes as one batch, and returns the result of each. One invalid write makes a node
+    /// refuse the whole batch, so the writes are then sent one by one.
     async fn send_each(&self, writes: Vec<Operation>) -> Result<Results, ClientError> {
         if writes.is_empty() {
             return Ok(Vec::new());
@@ -148,6 +150,7 @@ impl Sender {
         Ok(results)
     }
 
+    /// Sends one batch: in the session, or without one if the keyspace is spread.
     async fn send(&self, writes: &[Operation]) -> Result<Results, ClientError> {
         if !self.is_spread.load(Relaxed) {
             match self.once.batch(writes.to_vec()).await {
@@ -171,7 +174,8 @@ impl Sender {
     }
 }
 
-/// The TTL that the write of a key gives. `None` if the key has expired and is not needed.
+/// The TTL for the write of a key, before `long_ttl` extends it. `None` if the key has expired and
+/// need not be written.
 fn first_ttl(expiry: Expiry, now: Instant, replace: bool) -> Option<Ttl> {
     const LEAST: Duration = Duration::from_millis(1);
     let Some(left) = expiry.ttl(now) else { return Some(Ttl::Never) };
@@ -180,8 +184,8 @@ fn first_ttl(expiry: Expiry, now: Instant, replace: bool) -> Option<Ttl> {
     (left >= LEAST).then(|| Ttl::After(long_ttl::first(left)))
 }
 
-/// Sends writes without a session. Those that a retry may help are sent again until `patience`
-/// ends, so they must be safe to repeat.
+/// Sends writes without a session. For up to `patience`, resends each write whose outcome is
+/// unknown or whose shard is unavailable. So the writes must be safe to repeat.
 async fn send_until_known(
     client: &Client,
     writes: &[Operation],

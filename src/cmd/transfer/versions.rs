@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// A set of versions. Each written value has the next number, unless other clients write, too. So
-/// they take little memory as ranges: the first version, and the one after the last.
+/// A set of versions, as ranges: a map from the first version to the one after the last. The
+/// versions are consecutive unless other clients write too, so the ranges take little memory.
 #[derive(Debug, Default)]
 pub(crate) struct Versions(BTreeMap<u64, u64>);
 

@@ -23,11 +23,12 @@ pub(crate) const CLAIMS: Harness = Harness { corpus: claims, run: run_claims };
 pub(crate) const KEY_SETS: Harness = Harness { corpus: || vec![key_set()], run: run_key_set };
 
 const HEADER: &str = r#"{"alg":"ES256","kid":"k"}"#;
+/// Valid claims, of the service account `shop/cart`.
 const CART: &str = concat!(
     r#"{"iss":"here","sub":"system:serviceaccount:shop:cart","#,
     r#""aud":["larder"],"nbf":1000,"exp":2000}"#
 );
-/// Their signature. A new one would be random, and so would the corpus.
+/// The signature of `HEADER` and `CART`. A new one would be random, and so would the corpus.
 const SIGNATURE: &str =
     "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpaUPdc0HvmAIhDJXzNk4JwfA0JR1I2sDGJSZJS2sjOuEQ";
 /// The generator of P-256, which is the public key for the private key 1.
@@ -35,7 +36,7 @@ const X: &str = "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY";
 const Y: &str = "T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU";
 const TLS_NAME: &str = "larder.cache.svc";
 const NOW_SECONDS: i64 = 1500;
-/// What a byte of JSON may allocate.
+/// The most bytes that a parser may allocate for each byte of its input.
 const BYTES_PER_BYTE: usize = 256;
 
 static ISSUER: LazyLock<Issuer> = LazyLock::new(|| issuer(&key_set()).expect("the keys are valid"));

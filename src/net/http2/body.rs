@@ -18,6 +18,7 @@ use super::inbox::Inbox;
 pub(super) struct OpenBodies(Arc<Mutex<BTreeMap<u32, Arc<Mutex<Inbox>>>>>);
 
 impl OpenBodies {
+    /// Makes the body of a new request, and registers it unless it has arrived completely.
     pub(super) fn add(&self, mut inbox: Inbox) -> RequestBody {
         let Some(id) = inbox.begin() else { return RequestBody(Source::Complete(inbox)) };
         let inbox = Arc::new(Mutex::new(inbox));
@@ -38,6 +39,7 @@ pub struct RequestBody(Source);
 enum Source {
     /// Most requests arrive with their headers, and need no allocation.
     Complete(Inbox),
+    /// More frames may arrive. The connection shares the inbox, to move small frames into it.
     Open {
         inbox: Arc<Mutex<Inbox>>,
         id: u32,
@@ -52,7 +54,8 @@ impl RequestBody {
         self.with_inbox(|inbox| inbox.demand().pause())
     }
 
-    /// Notes that the node has no time for this request, so that the next ones send less.
+    /// Notes that the node refuses this request for overload. The connection's windows shrink for a
+    /// while, so that its next requests send less.
     pub fn record_refusal(&self) {
         self.with_inbox(|inbox| inbox.demand().record_refusal());
     }

@@ -16,12 +16,15 @@ use super::{small_frames::SMALL_FRAME_BYTES, windows::Demand};
 const CHUNK_BYTES: usize = 16 * 1024;
 
 pub(super) struct Inbox {
-    /// The data are in these three, in this order. A single frame is not copied.
+    /// The unread data are in `first`, `chunks` and `stream`, in this order. `first` holds a single
+    /// frame without copying it.
     first: Bytes,
     chunks: VecDeque<Vec<u8>>,
     stream: RecvStream,
-    /// h2 keeps only the waker of the last poll.
+    /// The waker of the task that reads the body. `take_frame` polls with it too, because h2 keeps
+    /// only the waker of the last poll.
     reader: Waker,
+    /// Tells the connection how much this stream reads, so that it can choose the windows.
     demand: Demand,
     read_bytes: usize,
 }
@@ -51,7 +54,8 @@ impl Inbox {
         while self.take_frame().is_some() {}
     }
 
-    /// Returns the length of the frame, if h2 has one. h2 repeats an end or an error to the reader.
+    /// Moves the next frame out of h2, if there is one, and returns its length. Ignores the end of
+    /// the stream and errors, because h2 repeats them to the reader.
     fn take_frame(&mut self) -> Option<usize> {
         let polled = self.stream.poll_data(&mut Context::from_waker(&self.reader));
         let Poll::Ready(Some(Ok(data))) = polled else { return None };

@@ -41,12 +41,15 @@ impl GateLatch {
     }
 }
 
-/// Follows the frames that a client sends. It changes no byte, and leaves all validation to h2.
+/// Parses the headers of the frames that a client sends, to count the small DATA frames. It changes
+/// no byte, and leaves all validation to h2.
 pub(super) struct FrameGate {
     latch: GateLatch,
+    /// Whether the gate was closed at the last read. While it is false, the latch needs no lock.
     has_closed: bool,
     /// The bytes that were read after the last admitted frame.
     withheld: Bytes,
+    /// The next frame's header, of which `header_bytes` have arrived.
     header: [u8; HEADER_BYTES],
     header_bytes: usize,
     /// The bytes until the next header.
@@ -75,7 +78,7 @@ impl FrameGate {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // h2 reads only after it has processed all earlier frames.
+        // Close the gate only now: h2 reads again only after it has processed all earlier frames.
         if self.is_full() {
             self.streams.dedup();
             self.latch.0.lock().append(&mut self.streams);

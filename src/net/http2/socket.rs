@@ -1,4 +1,5 @@
-//! A socket that records its traffic in its [`Connection`].
+//! The socket under h2. It reads through the `FrameGate`, and records its traffic in its
+//! [`Connection`], so that admission control can find stalled clients and grown buffers.
 
 use std::{
     io::{self, IoSlice},
@@ -15,14 +16,15 @@ use crate::{
     net::Stream,
 };
 
-/// The buffer into which h2 reads at first.
+/// The initial size of h2's read buffer. h2 never shrinks a buffer that has grown beyond it.
 const FIRST_BUFFER_BYTES: usize = 8 * 1024;
 
 pub(super) struct Socket<'a> {
     stream: &'a mut Stream,
     connection: Arc<Connection>,
     gate: FrameGate,
-    /// Set while TLS has buffered what the socket does not take. For HTTP/2, that is sent.
+    /// Set while a flush is pending: TLS has buffered data that the socket does not take. h2 counts
+    /// that data as sent, so this guard records that the node still waits for the client.
     unflushed: Option<ClientsTurn>,
 }
 

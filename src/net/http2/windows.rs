@@ -1,18 +1,23 @@
 //! The receive windows of a connection, which follow the node's free memory.
 //!
-//! The node buffers all that a window allows, even if the stream is not read. So the streams of a
-//! connection have these windows:
+//! The node buffers all that a window allows, even if the stream is not read. The streams report
+//! their `Demand`, and `Windows` chooses one window for all streams of the connection:
 //!
 //! | window | when |
 //! |---|---|
-//! | wide | without a memory limit; or it sends much, and has grants for its waiting requests |
+//! | wide | the node has no memory limit; or the client sends much, and the connection has grants |
 //! | narrow | usually |
-//! | one frame | its requests are refused, or wait on a crowded port |
-//! | least | the node could not buffer narrow windows for all connections, and it is quiet |
+//! | one frame | requests were just refused, or are paused on a crowded port |
+//! | least | the port is crowded, and the client sends only small requests |
+//!
+//! - A stream is *paused* while its request waits for memory.
+//! - A *grant* is the right to buffer `CONNECTION_BYTES`. Wide windows need one grant, and further
+//!   *queue grants* for the data of paused streams.
+//! - A port is *crowded* if free memory is below `CROWDED_BYTES` for each of its connections.
 //!
 //! # Invariants
-//! - Streams that wait for memory cannot fill the connection's window. So the streams that have
-//!   memory can finish.
+//! - Paused streams cannot fill the connection's window. So the streams that have memory can
+//!   finish.
 
 use std::{
     collections::HashMap,
@@ -34,7 +39,7 @@ use crate::{admission::Connection, memory};
 
 /// The default of HTTP/2. A client may send that much before it knows the settings.
 const NARROW_BYTES: u32 = 65_535;
-/// The largest value fits.
+/// A request with a value of 1 MiB fits into this window.
 const WIDE_BYTES: u32 = 1024 * 1024 + 64 * 1024;
 /// The window of all streams of a connection.
 pub(super) const CONNECTION_BYTES: u32 = 4 * 1024 * 1024;
@@ -42,31 +47,34 @@ pub(super) const CONNECTION_BYTES: u32 = 4 * 1024 * 1024;
 const FRAME_BYTES: u32 = 16 * 1024;
 /// Two frames of this size fit the first buffer of h2, which therefore does not grow.
 const LEAST_BYTES: u32 = 4000;
-/// A port is crowded unless the node has so much free memory for each connection.
+/// The free memory for each connection below which a port is crowded.
 const CROWDED_BYTES: u64 = 4 * NARROW_BYTES as u64;
-/// A stream asks for a wide window after each so many bytes.
+/// A stream asks for a wide window each time it has read this many further bytes.
 const BULK_BYTES: usize = 32 * 1024;
-/// A stream that has received so much would need too many round trips below the narrow window.
+/// A stream that has read this many bytes is *long*. It keeps at least the narrow window, because a
+/// smaller one would cost too many round trips.
 const LONG_BYTES: usize = 8 * BULK_BYTES;
-/// The connections with wide windows may fill this part of the free memory.
+/// All grants of a port together take at most the free memory divided by this number.
 const FREE_PART: u64 = 4;
-/// The most grants of a connection for requests that wait.
+/// The most queue grants of one connection.
 const MOST_QUEUE_GRANTS: u32 = 5;
-/// For how long windows stay small after a request has waited, or was refused.
+/// For how long windows stay small after a request was paused or refused.
 const CALM: Duration = Duration::from_secs(1);
 
 fn is_crowded(connection: &Connection) -> bool {
     !memory::has_room_for(connection.port_connections() as u64 * CROWDED_BYTES)
 }
 
-/// Counts the connections of a port that may have wide windows.
+/// Issues the grants of a port. The outer `Arc` lets connections share it without counting as
+/// grants.
 #[derive(Clone, Default)]
 pub(super) struct Grants(Arc<Grant>);
 
-/// Each clone counts.
+/// The reference count is the number of grants, plus one. Dropping a grant returns it.
 type Grant = Arc<()>;
 
 impl Grants {
+    /// A new grant, if the free memory allows one more.
     fn take(&self) -> Option<Grant> {
         let count: &Grant = &self.0;
         let bytes = Arc::strong_count(count) as u64 * u64::from(CONNECTION_BYTES);
@@ -80,17 +88,22 @@ pub(super) struct Demand(Arc<Mutex<Streams>>);
 
 #[derive(Default)]
 struct Streams {
-    /// Those that have received [`LEAST_BYTES`], so that a smaller window can become negative.
+    /// The open streams that have read [`LEAST_BYTES`]. Their windows can become negative when the
+    /// announced window shrinks.
     sending: HashMap<StreamId, FlowControl>,
     /// How many of them have received [`LONG_BYTES`].
     long: usize,
-    /// Whether there was any since [`Windows::expire`].
+    /// Whether `sending` has had any stream since the last [`Windows::expire`].
     has_sent: bool,
+    /// Whether a stream has asked for a wide window since the last `choose`.
     wants_wide: bool,
-    /// How many wait for memory, and when one last did.
+    /// The number of paused streams.
     paused: u32,
+    /// When a pause last ended.
     resumed: Option<Instant>,
+    /// When a request was last refused for overload, until `CALM` has passed.
     refused: Option<Instant>,
+    /// Wakes the connection's task, which then adjusts the windows.
     connection: Option<Waker>,
 }
 
@@ -118,7 +131,7 @@ impl Demand {
         }
     }
 
-    /// Notes the end of a stream that has read so many bytes.
+    /// Notes the end of a stream that has read `read` bytes.
     pub(super) fn record_end(&self, id: impl FnOnce() -> StreamId, read: usize) {
         if read >= LEAST_BYTES as usize {
             let (id, mut streams) = (id(), self.0.lock());
@@ -137,6 +150,7 @@ impl Demand {
     }
 }
 
+/// Counts a stream as paused until it is dropped.
 pub(super) struct Paused(Demand);
 
 impl Drop for Paused {
@@ -148,23 +162,28 @@ impl Drop for Paused {
     }
 }
 
+/// Chooses the windows of one connection, and announces them through h2.
 pub(super) struct Windows {
     demand: Demand,
     grants: Grants,
-    /// It outlasts the wide windows, because their data may still be buffered.
+    /// The grant for wide windows. It outlasts them, because their data may still be buffered.
     grant: Option<Grant>,
-    /// For the data of requests that have waited with wide windows.
+    /// The grants for the data of streams that were paused with wide windows.
     queue_grants: Vec<Grant>,
-    /// The most that it has had. The client keeps the connection's window that it once got.
+    /// The most queue grants that the connection has had. The client keeps the connection's window
+    /// that it once got.
     most_granted: u32,
     /// Whether the grant was needed since [`Self::expire`].
     is_used: bool,
     is_wide: bool,
     /// As of the last [`Self::expire`].
     is_crowded: bool,
+    /// The window of each stream, as last sent in SETTINGS.
     announced: u32,
-    /// Whether a smaller window waits for its acknowledgement.
+    /// Whether a smaller window waits for its acknowledgement. `adjust` then repeats the settings,
+    /// which succeeds once the acknowledgement is there.
     is_shrinking: bool,
+    /// The target of the connection's window, as last given to h2.
     connection_bytes: u32,
 }
 
@@ -196,7 +215,8 @@ impl Windows {
         self.demand.clone()
     }
 
-    /// Takes back windows that were not needed since the last call, or have lost their memory.
+    /// Called periodically. Ends the wide windows if they were not needed since the last call, or
+    /// if memory is short. Returns unneeded grants, and checks whether the port is crowded.
     pub(super) fn expire(&mut self, connection: &Connection) {
         if !std::mem::take(&mut self.is_used) || memory::is_short() {
             (self.grant, self.is_wide) = (None, memory::watermarks().is_none());
@@ -211,6 +231,7 @@ impl Windows {
 
     /// The window that streams should have. Takes and returns the grants for it.
     fn choose(&mut self, streams: &mut Streams) -> u32 {
+        // The queue grants that cover a wide window for each paused stream. KiB avoid an overflow.
         let needed = (streams.paused * (WIDE_BYTES / 1024)).div_ceil(CONNECTION_BYTES / 1024);
         if self.is_wide && needed <= MOST_QUEUE_GRANTS {
             let missing = self.queue_grants.len()..needed as usize;
@@ -239,7 +260,8 @@ impl Windows {
         }
     }
 
-    /// Follows the demand. Returns whether h2 has frames to send. A link has limits of its own.
+    /// Announces the windows that the demand calls for. Returns whether h2 has frames to send. A
+    /// link from another shard always has wide windows, because it has limits of its own.
     pub(super) fn adjust(
         &mut self,
         h2: &mut server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
@@ -262,6 +284,7 @@ impl Windows {
             (self.is_shrinking, self.announced) = (wanted < self.announced, wanted);
         }
 
+        // The connection's window exceeds what paused streams can buffer: see the invariant.
         let granted = self.queue_grants.len() as u32;
         self.most_granted = self.most_granted.max(granted);
         let bytes = match (streams.paused, self.announced) {

@@ -1,17 +1,16 @@
-//! The date: the clock that absolute times count by.
+//! The *date*: the cluster's agreed wall clock, by which absolute times such as `EXPIREAT` count.
 //!
 //! # Purpose
-//! The replicated clock never steps, so that no time to live changes. If the machines' date was
-//! wrong and is corrected later, the replicated clock stays far away from it for years. A client
-//! that lets a key expire at a certain date means the corrected one. So each node knows how far the
-//! date is ahead of the replicated clock, and converts absolute times.
+//! The replicated clock never steps, so that no TTL changes. If the hosts' wall clocks were wrong
+//! and are corrected later, the replicated clock stays far away from them for years. A client that
+//! sets an absolute expiry time means the corrected wall clock. So each node knows the *offset* by
+//! which the date is ahead of the replicated clock, and converts absolute times.
 //!
 //! # Invariants
 //! - The date is the median of the voters' wall clocks, so one wrong clock does no harm. The leader
 //!   determines it, and its frames report it to the others.
-//! - Within [`TOLERANCE_MS`], the date is the replicated clock. Otherwise it keeps its distance
-//!   until that is wrong by as much. So a client that reads an absolute time back gets the same
-//!   one.
+//! - An offset below [`TOLERANCE_MS`] counts as 0. A larger offset stays fixed until it is wrong by
+//!   that tolerance. So a client that reads an absolute time back gets the time that it wrote.
 //! - Before a node has heard from a leader, its own wall clock counts.
 //!
 //! # Not here
@@ -22,7 +21,7 @@ use parking_lot::Mutex;
 use super::{ClockSample, SlewedClock};
 use crate::store::ClockRecord;
 
-/// The differences that do not matter, in milliseconds.
+/// An offset, or a change of the offset, below this many milliseconds is ignored.
 pub const TOLERANCE_MS: i64 = 1000;
 
 /// How far the date is ahead of the replicated clock, in milliseconds. `None` before this node has
@@ -30,7 +29,8 @@ pub const TOLERANCE_MS: i64 = 1000;
 #[derive(Debug, Default)]
 pub(crate) struct Date(Mutex<Option<i64>>);
 
-/// Returns `found`, unless `known` is close enough.
+/// The offset to use after measuring `found`: 0 or else the `known` offset, if either is within the
+/// tolerance of `found`. Otherwise `found`.
 fn steady(known: i64, found: i64) -> i64 {
     match found {
         found if found.saturating_abs() < TOLERANCE_MS => 0,
@@ -44,8 +44,8 @@ pub(in crate::raft) fn recorded_ahead_ms(record: &ClockRecord) -> i64 {
     steady(0, record.wall.0.saturating_sub(record.clock.0))
 }
 
-/// The median distance of wall clocks from the replicated clock, in milliseconds. Only members
-/// count that know the replicated clock; `None` if there are none.
+/// The median offset of the members' wall clocks from the replicated clock, in milliseconds. Only
+/// members that know the replicated clock count; `None` if there are none.
 fn median_ahead(members: &[ClockSample]) -> Option<i64> {
     let ahead = |member: &ClockSample| Some(member.wall.0.saturating_sub(member.estimate?.0));
     let mut all: Vec<_> = members.iter().filter_map(ahead).collect();
@@ -60,12 +60,12 @@ impl SlewedClock {
         known.unwrap_or_else(|| steady(0, self.wall().0.saturating_sub(self.reckoned().0)))
     }
 
-    /// Records the distance that the leader reports.
+    /// Records the offset that the leader reports.
     pub(crate) fn hear_date(&self, ahead_ms: i64) {
         *self.date.0.lock() = Some(ahead_ms);
     }
 
-    /// Determines the date on the leader, from the clocks of a majority.
+    /// On the leader, updates the offset from the clocks of a majority.
     pub(crate) fn compare_date(&self, members: &[ClockSample]) {
         let Some(found) = median_ahead(members) else { return };
         let known = self.date_ahead_ms();

@@ -1,18 +1,20 @@
 //! Keeps the replicated clock over a restart of all nodes.
 //!
 //! # Purpose
-//! A node that runs knows the replicated clock by its monotonic time. After a restart of all nodes
-//! none does. The time until then must count, and a corrected date must not. So each
-//! node keeps a [`ClockRecord`], from which it reckons on.
+//! A running node tracks the replicated clock by its monotonic time. After a restart of all nodes,
+//! no node knows the clock. The downtime must count towards TTLs, and a correction of the wall
+//! clock must not. So each node keeps a [`ClockRecord`] on disk: the replicated clock, the wall
+//! clock and the host's uptime at one moment. A restarted node estimates the clock from that
+//! record.
 //!
 //! # Invariants
-//! - The record is written when it is wrong by [`TOLERANCE_MS`]. As long as the date is right, it
-//!   is written once, so an idle node writes nothing.
-//! - On the same start of the machine, the time since that start counts, which nobody can set.
-//!   Otherwise it is the wall clock, with its former distance from the replicated clock.
+//! - The record is rewritten when its estimate is wrong by [`TOLERANCE_MS`], and after a reboot of
+//!   the host. While the wall clock is right, an idle node therefore writes nothing.
+//! - If the host has not rebooted, the estimate uses its uptime, which nobody can set. Otherwise it
+//!   uses the wall clock, with its recorded offset from the replicated clock.
 //!
 //! # Not here
-//! How a leader combines the members' reckonings (`clock`, `clock::bootstrap`).
+//! How a leader combines the members' estimates (`clock`, `clock::bootstrap`).
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -25,16 +27,17 @@ use crate::{
 
 /// How often the record is compared with the clocks.
 const ROUND: Duration = Duration::from_millis(200);
-/// The error of a record that is corrected, in milliseconds.
+/// The error from which a record is rewritten, in milliseconds.
 const TOLERANCE_MS: i64 = 100;
 
-/// What the replicated clock is by now, if the wall clock was never set and the machine restarted
-/// since this record.
+/// Estimates the replicated clock from the wall clock. That is right unless the wall clock was set
+/// since the record.
 fn by_wall(record: &ClockRecord, clock: &dyn Clock) -> UnixMillis {
     UnixMillis(clock.wall().0.saturating_add(record.clock.0.saturating_sub(record.wall.0)))
 }
 
-/// What the replicated clock is by now, if the machine runs since this record.
+/// Estimates the replicated clock from the host's uptime. `None` if the host has rebooted since the
+/// record, or does not report its uptime.
 fn by_boot(record: &ClockRecord, clock: &dyn Clock) -> Option<UnixMillis> {
     let (then, now) = (record.since_boot?, clock.since_boot()?);
     let passed = now.passed.checked_sub(then.passed).filter(|_| now.boot == then.boot)?;
@@ -46,8 +49,8 @@ pub(crate) fn resume(record: &ClockRecord, clock: &dyn Clock) -> UnixMillis {
     by_boot(record, clock).unwrap_or_else(|| by_wall(record, clock))
 }
 
-/// Whether a start would continue with another time than `now`, on this start of the machine or a
-/// later one.
+/// Whether a restart of the node would estimate another time than `now`, with or without a reboot
+/// of the host. Also true if the record lacks the host's present boot.
 fn is_outdated(record: &ClockRecord, now: UnixMillis, clock: &dyn Clock) -> bool {
     let by_boot = by_boot(record, clock);
     let differs = |reckoned: UnixMillis| reckoned.0.abs_diff(now.0) >= TOLERANCE_MS.unsigned_abs();
@@ -57,8 +60,8 @@ fn is_outdated(record: &ClockRecord, now: UnixMillis, clock: &dyn Clock) -> bool
 }
 
 impl SlewedClock {
-    /// The record that a start needs now, if it differs from `last`. `None` also while this node
-    /// does not know the replicated clock.
+    /// A new record, if `last` is missing or outdated. `None` also while this node does not know
+    /// the replicated clock.
     fn new_record(&self, last: Option<&ClockRecord>) -> Option<ClockRecord> {
         let now = self.estimate()?;
         let machine = self.machine();

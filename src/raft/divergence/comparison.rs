@@ -1,5 +1,8 @@
 //! The fingerprints of this node, and the leader's comparison with those of the other members.
 //!
+//! A *fingerprint* is a hash of the state, with the log index at which it was taken. There are two
+//! [kinds](FingerprintKind). Members report their latest ones in the replies to heartbeats.
+//!
 //! # Invariants
 //! - Only fingerprints of equal indexes are compared. A member that reports none, such as one of
 //!   release 0.5, never differs.
@@ -12,8 +15,8 @@ use parking_lot::Mutex;
 
 use crate::{error::NodeRef, proto::raft::Fingerprint, raft::node::Node, state::Machine};
 
-/// The state hashes of so many entries are kept, in 64 KiB. A member that lags further is compared
-/// once it has caught up.
+/// The number of recent entries whose state hashes are kept, in 64 KiB. A member that lags further
+/// is compared once it has caught up.
 const KEPT_HASHES: usize = 8192;
 
 /// A kind of fingerprint.
@@ -51,7 +54,7 @@ pub struct DifferingMember {
 struct Own {
     /// The state hashes of consecutive entries, the newest first.
     hashes: VecDeque<u64>,
-    /// The index of the newest.
+    /// The index of the entry with the newest hash.
     index: u64,
     digest: Option<Fingerprint>,
 }
@@ -77,7 +80,7 @@ struct Differences {
     indexes: BTreeMap<(u64, FingerprintKind), u64>,
 }
 
-/// The fingerprints of this node, and the members that have reported others.
+/// The fingerprints of this node, and the members that have reported different ones.
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
     own: Mutex<Own>,
@@ -94,6 +97,7 @@ impl Comparison {
 
     fn record_hash(&self, index: u64, hash: u64) {
         let mut own = self.own.lock();
+        // The hashes must be consecutive, so a gap, as after a snapshot, drops the older ones.
         let kept = if index == own.index + 1 { KEPT_HASHES - 1 } else { 0 };
         own.hashes.truncate(kept);
         own.hashes.push_front(hash);
@@ -135,6 +139,7 @@ impl Comparison {
         }
     }
 
+    /// The kind and index of a member's difference in `term`. If both kinds differ, the state hash.
     fn difference(&self, term: u64, member: u64) -> Option<(FingerprintKind, u64)> {
         let found = self.differences.lock();
         let first = found.indexes.iter().find(|((id, _), _)| *id == member && found.term == term);

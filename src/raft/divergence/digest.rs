@@ -6,8 +6,8 @@
 //! comes, and the members freeze their current states, which have the same index too. If a write
 //! comes just then, the indexes differ, and the caller asks again.
 //!
-//! The frozen state is hashed as a snapshot is written: throttled, outside the async runtime, and
-//! under a [`Hold`].
+//! The frozen state is hashed in the way in which a snapshot is written: throttled, outside the
+//! async runtime, and under a [`Hold`], which registers it with the memory accounting.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,6 +40,7 @@ type HeldState = (Hold, Frozen);
 /// The one request for a digest that a node serves at a time.
 #[derive(Debug, Default)]
 pub(crate) struct DigestRequest {
+    /// Locked while a digest is in progress.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// The caller's time, and the receiver of the state.
     waiting: Mutex<Option<(UnixMillis, oneshot::Sender<HeldState>)>>,
@@ -55,6 +56,7 @@ impl DigestRequest {
         }
     }
 
+    /// Registers a request. The receiver gets the state after the first entry that reaches `time`.
     fn begin(&self, machine: &Machine, time: UnixMillis) -> Result<oneshot::Receiver<HeldState>> {
         if machine.clock() >= time {
             return Err(Error::Unavailable(format!(
@@ -83,6 +85,7 @@ impl Node {
         let index = frozen.last_applied().map_or(0, |last| last.index);
         // A section has a copy of its largest value.
         let section_bytes = self.state().read().value_limit().bytes() as u64;
+        // Dropped with this future, which tells the blocking task to stop.
         let caller = Arc::new(());
         let waiting = Arc::downgrade(&caller);
         let work = tokio::task::spawn_blocking(move || {
@@ -102,6 +105,8 @@ impl Node {
         Ok(StateDigest { index, value })
     }
 
+    /// Freezes the state after the first entry that reaches `time`, or the current state if no such
+    /// entry comes.
     async fn freeze_at(&self, time: UnixMillis) -> Result<HeldState> {
         let state = self.state();
         let mut frozen = state.digest_request().begin(&state.read(), time)?;
@@ -116,6 +121,8 @@ impl Node {
             Ok(held) = &mut frozen => return Ok(held),
             () = idle => {}
         }
+        // The lock keeps apply out, so the awaited entry has either sent its state or is not
+        // applied yet.
         let machine = state.read();
         if let Ok(held) = frozen.try_recv() {
             return Ok(held);

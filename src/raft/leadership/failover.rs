@@ -24,11 +24,12 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::raft::node::Node;
 
-/// How long a follower waits after the lease: the others may have heard the leader a little later.
+/// The extra wait after the lease, because other voters may have heard the leader a little later.
 const GRACE: Duration = Duration::from_millis(15);
 /// The time between the turns of two followers: longer than most elections take.
 const TURN: Duration = Duration::from_millis(200);
-/// When a follower asks again in its turn. Asking while votes arrive would start another election.
+/// The pause between two attempts in a turn. Asking while votes arrive would start another
+/// election.
 const RETRY_INTERVAL: Duration = Duration::from_millis(60);
 /// Elections in one turn. Afterwards openraft's timeouts take over.
 const ATTEMPTS: usize = 3;
@@ -40,6 +41,7 @@ pub(crate) async fn run(node: Weak<Node>, mut stream_ended: watch::Receiver<()>)
         tokio::time::sleep_until(turn.at).await;
         for _ in 0..ATTEMPTS {
             let Some(node) = node.upgrade() else { return };
+            // `elect(true)` begins with a pre-vote.
             if !may_replace_leader(&node, &turn) || node.raft().trigger().elect(true).await.is_err()
             {
                 break;
@@ -61,7 +63,8 @@ fn leader_lease(node: &Node) -> Duration {
     Duration::from_millis(node.options().election_timeout_max_ms)
 }
 
-/// This node's turn; `None` if it leads or does not vote.
+/// This node's turn. The voters other than the leader take turns in the order of their ids. `None`
+/// if this node leads, does not vote, or has never heard a leader.
 fn next_turn(node: &Node) -> Option<ElectionTurn> {
     let metrics = node.raft().metrics();
     let metrics = metrics.borrow_watched();

@@ -40,8 +40,9 @@ impl Node {
         }
     }
 
-    /// Transfers leadership to the voter called `name`, or to the most caught-up one if that is
-    /// empty. Returns once another node leads.
+    /// Transfers leadership to the voter called `name`, or to the most caught-up one that is ready
+    /// if `name` is empty. Returns the new leader once it leads. If `name` is this node, returns at
+    /// once.
     ///
     /// # Errors
     /// `NotLeader` if this node does not lead. See
@@ -64,7 +65,8 @@ impl Node {
         let target = self.first_ready(&candidates).await?;
         self.wait_caught_up(&target).await?;
         let term = self.metrics().current_term;
-        // `network` would wait for this, too, but writes pause from the trigger on.
+        // Wait until no follower holds a read lease. `network` would wait for that too, but only
+        // after the trigger has paused the writes.
         self.leader_view().grantor().end_below(term + 1).await;
         self.leader_view().record_transfer(LeaderTransfer { term, to: target.clone() });
         self.raft().trigger().transfer_leader(target.id).await.map_err(|_| Error::Shutdown)?;
@@ -112,10 +114,11 @@ impl Node {
         Ok(voters)
     }
 
-    /// The first candidate that may lead now and has a working disk with room. Waits for one that
-    /// has just started and may not lead yet.
+    /// The first candidate that may lead now, and whose disk neither hangs nor is nearly full.
+    /// Waits up to an election timeout, because a voter that has just started may not lead yet.
     ///
-    /// A candidate without room is the last resort of a node that cannot lead better itself.
+    /// After that, a candidate with a nearly full disk will do, if this node is stopping or its own
+    /// disk is nearly full.
     async fn first_ready(&self, candidates: &[NodeRef]) -> Result<NodeRef> {
         let timeout = Duration::from_millis(self.options().election_timeout_max_ms);
         let deadline = Instant::now() + timeout;
@@ -144,7 +147,8 @@ impl Node {
         }
     }
 
-    /// Asks another voter for its state.
+    /// Asks another voter for its state, by Hello. `None` if it is unreachable, or another node
+    /// answers at its address.
     pub(crate) async fn ask(&self, voter: &NodeRef) -> Option<HelloAnswer> {
         let answer = hello(self.peers(), &voter.name).await.ok()?;
         (answer.from.raft_id == voter.id).then_some(answer)

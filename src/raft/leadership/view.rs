@@ -5,6 +5,10 @@
 //! node, [`LeaderView::staleness`] tells how fresh the local data is, and
 //! [`LeaderView::live_leader`] whether the leader still gives a sign of life.
 //!
+//! The view also grants read leases, ends this node's leases before a vote, and tracks whether the
+//! node has caught up since its start. A follower feeds it with the [`LeaderReport`] in each
+//! *frame*: an append or a heartbeat of the leader.
+//!
 //! # Invariants
 //! - A node ends its own leases before it votes for another candidate
 //!   ([`LeaderView::before_voting`]). So a lease that is found valid was valid before another node
@@ -52,11 +56,13 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The pause after a report without a change, so that not every entry wakes a follower's task.
+/// The pause after openraft has published unchanged server metrics, so that not every entry wakes a
+/// follower's task.
 const REPORT_PAUSE: Duration = Duration::from_millis(10);
-/// A node is cut off after so many times [`LeaderView::patience`]: 4.2 s by default.
+/// A node is cut off after this multiple of [`LeaderView::patience`] without a live leader: 4.2 s
+/// by default.
 const CUT_OFF_PATIENCES: u32 = 3;
-/// For so long, a node that was not cut off does not check that again.
+/// How long [`LeaderView::is_cut_off`] reuses the result "not cut off".
 const RECHECK: Duration = Duration::from_millis(10);
 
 fn patience(election_timeout_max_ms: u64) -> Duration {
@@ -91,7 +97,7 @@ pub struct LeaderTransfer {
 /// follower it also reports each message of the leader.
 pub struct LeadershipChanges {
     server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    /// The last report, without the time of the leader's message.
+    /// The last server metrics, without the time of the leader's latest message.
     last_report: Option<RaftServerMetrics<TypeConfig>>,
 }
 
@@ -111,10 +117,10 @@ impl LeadershipChanges {
     }
 }
 
-/// What a node knows of the leader. See the module's head.
+/// What a node knows of the leader, and the read guarantees that follow from it.
 pub struct LeaderView {
     reads: Arc<LeaderReads>,
-    /// The rounds of this node alone, which other members may ask for.
+    /// Batches the reads, also those of other members, that this node confirms as the leader.
     local_rounds: ReadIndex,
     peers: Arc<Peers>,
     freshness: Mutex<Freshness>,
@@ -123,6 +129,7 @@ pub struct LeaderView {
     caught_up: AtomicBool,
     /// When a leader last sent anything.
     last_contact: Mutex<Option<Instant>>,
+    /// When the leader last had a quorum, by its own frames.
     leader_quorum: Mutex<LeaderQuorum>,
     /// When [`Self::is_cut_off`] has last found a live leader.
     found_led_at: Mutex<Option<Instant>>,
@@ -187,7 +194,7 @@ impl LeaderView {
         self.reads.metrics.borrow_watched().current_leader.is_some()
     }
 
-    /// A node counts as silent after two of the longest election timeouts.
+    /// The time after which a node counts as silent: twice the longest election timeout.
     pub fn patience(&self) -> Duration {
         patience(self.election_timeout_max_ms)
     }
@@ -209,6 +216,7 @@ impl LeaderView {
         !is_led
     }
 
+    /// Whether a leader, this node or another, has had a reply from a quorum within `recently`.
     fn was_led_within(&self, recently: Duration) -> bool {
         // A new leader counts as live before its first answers, because it heard from the previous
         // leader recently.
@@ -282,6 +290,8 @@ impl LeaderView {
         Ok(index)
     }
 
+    /// The read index, if the lease, the witness, or being the only voter proves that this node
+    /// leads. `None` if the read needs a round.
     fn index_without_round(&self, lease: bool, witness: Option<Witness>) -> Option<u64> {
         if !lease && witness.is_none() && !self.reads.is_only_voter() {
             return None;
@@ -312,7 +322,8 @@ impl LeaderView {
         self.reads.overdue.note_disks(prevent_commits);
     }
 
-    /// The moment since when a leader must have led to hold its lease `now`.
+    /// The earliest moment at which a quorum's confirmation still gives the leader a lease at
+    /// `now`.
     fn lease_begins(&self, now: Instant) -> Option<Instant> {
         now.checked_sub(self.lease_length())
     }
@@ -326,6 +337,7 @@ impl LeaderView {
         let term = self.reads.stamped_term().filter(|_| self.check_quorum())?;
         let LeaderReads { acks, grantor, state, metrics, .. } = &*self.reads;
         let (now, applied) = (Instant::now(), state.applied());
+        // After an outage, grant nothing until the keys that expired meanwhile are removed.
         self.reads.overdue.least_index().filter(|least| *least < applied)?;
         let leading = {
             let metrics = metrics.borrow_watched();
@@ -405,12 +417,13 @@ impl LeaderView {
             self.peers.clock().hear_date(report.date_ahead_ms);
         }
         self.freshness.lock().hear(Instant::now(), &report, self.reads.state.applied());
-        // The node may be behind again when its first read comes.
+        // Called for its side effect of latching `caught_up`: the node may be behind again when its
+        // first read comes.
         self.has_caught_up();
     }
 
-    /// Whether this node has caught up with a leader once. Until then, its state may lack keys of
-    /// any age, and it answers no `local` read.
+    /// Whether this node has caught up with a leader once. The first true result is latched. Until
+    /// then, the node's state may lack keys of any age, and it answers no `local` read.
     pub fn has_caught_up(&self) -> bool {
         if !self.caught_up.load(Ordering::Acquire)
             && self.staleness().is_some_and(|age| age <= self.patience() || self.is_leader())

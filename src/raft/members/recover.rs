@@ -1,5 +1,5 @@
 //! Turns the data of a survivor into the start of a new cluster, after a majority was lost for
-//! good.
+//! good. The same state also serves a preview of the recovery, and a backup without a quorum.
 //!
 //! All entries of the log are applied, also those that are not known to be committed. The lost
 //! majority may have acknowledged them, and an acknowledged write must not disappear.
@@ -28,8 +28,8 @@ use crate::{
     time::UnixMillis,
 };
 
-/// A node's staleness excludes the delay of the leader's heartbeats. After a longer one, their
-/// connection closes.
+/// The most time that a leader's heartbeat travels; after a longer delay, its connection closes. A
+/// node's staleness excludes this time, so add it for an upper bound.
 pub const NETWORK_DELAY: Duration = Duration::from_secs(1);
 
 /// The start of a new cluster with one member.
@@ -46,7 +46,8 @@ pub struct Recovered {
 }
 
 impl Node {
-    /// Looks at the state that a recovery would begin with. Nothing changes.
+    /// Applies the whole log to a copy of the state, and calls `look` on the result: the state that
+    /// a recovery would begin with. Nothing changes.
     ///
     /// # Errors
     /// `Unavailable` if the log cannot be applied, for example because it changes meanwhile.
@@ -61,12 +62,14 @@ impl Node {
         done.map_err(|why| Error::Unavailable(format!("the log cannot be applied: {why}")))
     }
 
-    /// The same state, for a backup.
+    /// The state after the whole log, for a backup without a quorum.
     ///
     /// # Errors
     /// As [`Self::after_whole_log`], and `Invalid` if the node has no data.
     pub async fn replayed(&self) -> Result<Replayed> {
         let cluster = self.peers().cluster().ok_or(Rejection::NotOpen)?;
+        // The backup has every write that was acknowledged by `complete_until`: the present time
+        // less the staleness, or the state's clock if that is later.
         let age = self.leader_view().staleness().map(|age| (age + NETWORK_DELAY).as_millis());
         let heard = age.map(|age| UnixMillis(self.clock_estimate().0.saturating_sub(age as i64)));
         let complete_until = self.state().read().clock().max(heard.unwrap_or_default());
@@ -86,8 +89,8 @@ impl Node {
     }
 
     /// Stops Raft for good, and writes this node's data as a snapshot into `into`. The snapshot
-    /// belongs to a member `fresh`, the only one of the new `cluster`. The log is closed
-    /// afterwards. Nothing of the old member has changed.
+    /// belongs to the only member of the new `cluster`, whose incarnation is `fresh`. The log is
+    /// closed afterwards. Nothing of the old member has changed.
     ///
     /// # Errors
     /// `Storage` if Raft does not stop, the log cannot be read or applied, or the snapshot cannot
@@ -127,6 +130,7 @@ impl Node {
     }
 }
 
+/// Writes `machine` as a snapshot, and verifies the file by reading it back.
 fn write(
     machine: &Machine,
     fresh: Uuid,

@@ -76,7 +76,7 @@ impl<'a> MemberClient<'a> {
     }
 
     /// Asks the leader for a read index. With `lease`, the leader's lease is enough; without it, a
-    /// quorum confirms the leader. This node counts towards it with the
+    /// quorum confirms the leader. This node counts towards that quorum with `term`, the
     /// [term](crate::raft::Node::saved_term) that it had after the reads began.
     ///
     /// # Errors
@@ -103,13 +103,13 @@ impl<'a> MemberClient<'a> {
         Ok(Witness { member: self.to.id, term: answer.term })
     }
 
-    /// Sends a request that reads wait for.
+    /// Sends a request that confirms reads, on the shared stream of the control connection.
     async fn confirm<Q: Streamed>(&self, request: Q, deadline: Instant) -> Result<Q::Answer> {
         let call = self.connection(TrafficClass::Control)?.call(request);
         self.until(deadline, call).await?.map_err(|status| self.unavailable(&status))
     }
 
-    /// Asks the leader for a read lease, or `returns` one.
+    /// Asks the leader for a read lease. With `returns`, gives the lease back instead.
     pub(crate) async fn read_lease(
         &self,
         Sequence { boot, number }: Sequence,
@@ -202,6 +202,7 @@ impl<'a> MemberClient<'a> {
         ))
     }
 
+    /// Decodes the leader's result for one forwarded command.
     fn forwarded(&self, result: pb::ForwardResult) -> Result<Applied> {
         use pb::forward_result::Result as R;
         match result.result {
@@ -269,7 +270,8 @@ impl<'a> MemberClient<'a> {
         self.ask(TrafficClass::Publish, &request, deadline).await.map(drop)
     }
 
-    /// Tells or asks the member's Redis port, and returns the words of its answer.
+    /// Sends an internal message to the member's Redis layer, and returns the answer. Both are
+    /// lists of words, like a Redis command.
     ///
     /// # Errors
     /// `Unavailable` if the member does not answer in time, or does not know the first word.
@@ -350,6 +352,8 @@ impl<'a> MemberClient<'a> {
         self.until(deadline, peers::call(channel, request)).await
     }
 
+    /// Awaits a call until the deadline. The outer error is the timeout, the inner one the call's
+    /// own failure.
     async fn until<T>(
         &self,
         deadline: Instant,
@@ -361,7 +365,7 @@ impl<'a> MemberClient<'a> {
         }
     }
 
-    /// Every answer passes here, so that a refusal ends the connection.
+    /// Every answer passes here, so that a connection to the wrong node is dropped.
     fn received<T>(
         &self,
         answer: std::result::Result<T, Status>,

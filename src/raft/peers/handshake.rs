@@ -15,9 +15,8 @@
 //! - Memory is bounded: at a limit, only members stay remembered.
 //!
 //! # Not here
-//! Encryption and authentication: TLS does both, if the nodes have `keys`. Two copies
-//! that both start before any node has heard of either are told apart only once one node hears
-//! both.
+//! Encryption and authentication: TLS does both, if the nodes have credentials. Two copies that
+//! both start before any node has heard of either are told apart only once one node hears both.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -301,9 +300,10 @@ pub struct HeaderCheck {
 
 impl HeaderCheck {
     /// Checks the header of any call but Hello, and remembers the sender's start in `heard`.
+    /// `known` looks a Raft id up in the membership.
     ///
     /// An unknown sender is admitted unless it was retired. It may bring the very entry that made
-    /// it a member, and Raft is safe against strangers of the same cluster.
+    /// it a member, and Raft is safe against non-members of the same cluster.
     ///
     /// # Errors
     /// The first rule that the header breaks. A refused call leaves no trace.
@@ -435,6 +435,7 @@ pub struct KnownBoots {
     capabilities: Mutex<BTreeMap<u64, MemberCapabilities>>,
 }
 
+/// One start of a node's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Start {
     boot_counter: u64,

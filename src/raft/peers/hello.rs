@@ -59,7 +59,8 @@ pub struct HelloAnswer {
     pub time: ClockSample,
 }
 
-/// This node's answer. `header` has no receiver, and `node` exists once Raft runs.
+/// This node's answer. `header` has no receiver, and `node` exists once Raft runs. The caller fills
+/// in `refused` and `active_shards`.
 pub(crate) fn answer(
     mut header: pb::PeerHeader,
     binding: &Binding,
@@ -128,6 +129,7 @@ pub async fn hello(peers: &Peers, name: &str) -> Result<HelloAnswer, String> {
     let header = Header::try_from(header).map_err(|refusal| refusal.to_string())?;
     let me = peers.identity();
     let header_check = HeaderCheck { cluster: peers.cluster(), group: GROUP, me };
+    // The id 0 accepts an answer from any node.
     let checked = header_check.check_answer(&header, 0);
     let elsewhere = || {
         header.cluster.is_some() && peers.cluster().is_some() && header.cluster != peers.cluster()
@@ -177,6 +179,8 @@ fn no_answer(address: &str, status: &tonic::Status) -> String {
     }
 }
 
+/// Decodes how far the answering node has come in joining a cluster. `cluster` is from the answer's
+/// header.
 fn binding(answer: &pb::HelloResponse, cluster: Option<ClusterId>) -> Result<Binding, String> {
     let set = answer.set.as_ref().map(founding_set).transpose()?;
     let cluster_of = |what: &str| {

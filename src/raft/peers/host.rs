@@ -1,4 +1,5 @@
-//! Decides which calls of other nodes this node answers.
+//! This node as the peer service sees it: decides which calls of other nodes are admitted, and
+//! holds the parts of the node that answer them.
 //!
 //! # Purpose
 //! The peer port opens before the node belongs to a cluster, because bootstrap asks other nodes
@@ -38,7 +39,8 @@ use crate::{
 
 /// Delivers the messages of one call to the subscribers on this node.
 pub type Deliver = Box<dyn Fn(Vec<Published>) -> BoxFuture<'static, ()> + Send + Sync>;
-/// Answers what another member, by its Raft id, tells or asks this node's Redis port.
+/// Answers an internal message to this node's Redis layer. Takes the sender's Raft id and the
+/// message, a list of words like a Redis command.
 pub type AnswerRedis = Box<dyn Fn(u64, &[Bytes]) -> Option<Vec<Bytes>> + Send + Sync>;
 
 /// This node, as the peer service answers for it.
@@ -48,6 +50,7 @@ pub struct PeerHost {
     node: OnceLock<Arc<Node>>,
     /// The identity on this node's disk.
     identity: watch::Receiver<Identity>,
+    /// Counts a refused call by its reason.
     on_refused: Arc<dyn Fn(&'static str) + Send + Sync>,
     reads: Arc<Reads>,
     history: History,
@@ -109,7 +112,7 @@ impl PeerHost {
         self.active_shards.load(Relaxed)
     }
 
-    /// Sets that number.
+    /// Sets [`Self::active_shards`].
     pub fn set_active_shards(&self, shards: u32) {
         self.active_shards.store(shards, Relaxed);
     }
@@ -119,7 +122,7 @@ impl PeerHost {
         &self.history
     }
 
-    /// Passes on the messages of other members from now on. Only the first call counts.
+    /// Sets the receiver of the Pub/Sub messages of other members. Only the first call counts.
     pub fn on_published(&self, deliver: Deliver) {
         let _ = self.subscribers.set(deliver);
     }
@@ -132,7 +135,7 @@ impl PeerHost {
         }
     }
 
-    /// Answers the words of other members from now on. Only the first call counts.
+    /// Sets the handler of other members' messages to the Redis layer. Only the first call counts.
     pub fn on_redis(&self, answer: AnswerRedis) {
         let _ = self.redis.set(answer);
     }
@@ -186,12 +189,13 @@ impl PeerHost {
         details.status(Code::FailedPrecondition, sentence)
     }
 
-    /// Refuses a call for a passing reason, before anything was done.
+    /// Refuses a call for a temporary reason, before anything was done.
     pub(crate) fn refuse_for_now(&self, sentence: &str) -> Status {
         Status::failed_precondition(sentence)
     }
 
     /// Checks a call's header against this node's identity, the members, and their latest starts.
+    /// Also records a member's capabilities and client address from the header.
     pub(crate) fn admit(&self, header: Option<pb::PeerHeader>) -> Result<(), Status> {
         let Some(header) = header else {
             return Err(self.refuse("NO_HEADER", "the call has no header".into()));

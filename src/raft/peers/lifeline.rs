@@ -39,7 +39,7 @@ pub(super) const MAX_DELAY: Duration = Duration::from_secs(5);
 /// Opens the connections of one channel.
 pub(super) struct PeerConnector {
     pub(super) connector: Connector,
-    /// Otherwise only their own pings end them.
+    /// Whether each connection gets a lifeline. Otherwise only its own pings end it.
     pub(super) has_lifelines: bool,
 }
 
@@ -87,8 +87,10 @@ async fn until_silent(lifeline: Stream) {
     }
 }
 
-/// One connection can lose its packets alone, as when a firewall forgets it. TCP tells that from a
-/// slow link, on which data are still acknowledged.
+/// Fails the connection once sent data stay unacknowledged for `MAX_DELAY`.
+///
+/// One connection can lose its packets while its lifeline works, as when a firewall forgets it. TCP
+/// can tell that from a slow link, on which data are still acknowledged.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "only Linux has it"))]
 fn limit_retransmissions(stream: &Stream) {
     #[cfg(target_os = "linux")]
@@ -107,6 +109,7 @@ type Socket = CoalescingWriter<Stream>;
 /// A connection to another node.
 pub(super) struct PeerStream {
     stream: Socket,
+    /// Ready once the lifeline has failed; `None` without a lifeline.
     must_end: Option<Fuse<BoxFuture<'static, ()>>>,
 }
 

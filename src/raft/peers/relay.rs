@@ -1,4 +1,4 @@
-//! Messages that clients publish, on their way to the subscribers on other members.
+//! Pub/Sub messages on their way to the subscribers on other members.
 //!
 //! # Purpose
 //! A subscriber may be connected to any node, so each message goes to every other member. This is
@@ -49,7 +49,7 @@ threshold! {
 const MESSAGE_BYTES: usize = 64;
 /// How long a member may take for one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A call is late after this time, besides that of its transfer.
+/// A call is late, and its member stalled, after this time plus the time to transfer its bytes.
 const STALL_TIME: Duration = Duration::from_secs(1);
 /// The pause after a failed call.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -66,8 +66,8 @@ pub struct Published {
 }
 
 impl Published {
-    /// A message with memory of its own. Arguments of a request share the buffer that it was read
-    /// into.
+    /// Copies a message. The arguments of a request share its read buffer, and would retain all of
+    /// it.
     pub fn copied(channel: &[u8], message: &[u8]) -> Self {
         let [channel, message] = [channel, message].map(Bytes::copy_from_slice);
         Self { channel, message }
@@ -77,7 +77,7 @@ impl Published {
         MESSAGE_BYTES + self.channel.len() + self.message.len()
     }
 
-    /// Its share of a queue.
+    /// The bytes that the message takes of a queue's limit. A message above the limit takes all.
     fn permits(&self) -> usize {
         self.bytes().min(MAX_WAITING_BYTES)
     }
@@ -100,8 +100,9 @@ struct Outboxes {
 #[derive(Debug, Default)]
 struct Outbox {
     messages: VecDeque<Published>,
+    /// Whether a task runs `send_all` for this outbox.
     is_sending: bool,
-    /// Each publisher that waits has a copy.
+    /// Each waiting publisher holds a clone, so the reference count shows whether any waits.
     window: Arc<SendWindow>,
 }
 
@@ -122,7 +123,8 @@ impl Default for SendWindow {
 }
 
 impl SendWindow {
-    /// Waits until a message fits. `None` if it does not, and the member is stalled.
+    /// Waits until a message fits into the queue. `None` if the queue is full and the member is
+    /// stalled.
     async fn reserve(&self, published: &Published) -> Option<SemaphorePermit<'_>> {
         let permits = published.permits() as u32;
         if let Ok(permit) = self.free_bytes.try_acquire_many(permits) {
@@ -172,7 +174,8 @@ impl Outbox {
 }
 
 impl Relay {
-    /// Queues a message for a member, once it fits. Returns true if the caller must start to send.
+    /// Queues a message for a member once it fits, or drops it if the member is stalled. Returns
+    /// true if the caller must start [`Self::send_all`].
     pub async fn queue(&self, to: u64, published: &Published) -> bool {
         let window = Arc::clone(&self.0.lock().by_member.entry(to).or_default().window);
         let is_reserved = window.reserve(published).await.map(SemaphorePermit::forget).is_some();
@@ -198,6 +201,7 @@ impl Relay {
             let bytes = messages.iter().map(Published::bytes).sum();
             let transferred = Instant::now() + transfer_time(bytes);
             let mut call = pin!(send(messages, transferred + CALL_TIMEOUT).map(Result::err));
+            // A late call marks the member as stalled, but runs on until its own deadline.
             let timely = timeout_at(transferred + STALL_TIME, &mut call).await;
             window.set_stalled(!matches!(timely, Ok(None)));
             let error = match timely {

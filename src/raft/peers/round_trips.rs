@@ -24,11 +24,11 @@ use tokio::time::Instant;
 
 use crate::state::has_quorum;
 
-/// One more entry or round may be in flight for so many microseconds of the round trip.
+/// Each such part of the round trip, in microseconds, allows one entry or round in flight.
 const MICROS_PER_SLOT: u32 = 500;
 /// The most entries or rounds in flight.
 const MAX_OVERLAP: u32 = 32;
-/// A measurement counts for one to two periods.
+/// Measurements are kept for the current and the previous period of this length.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// The round trip times that this node has measured as the leader, or has been told.
@@ -59,7 +59,7 @@ impl RoundTrips {
         (self.micros.load(Relaxed) / MICROS_PER_SLOT).clamp(1, MAX_OVERLAP) as usize
     }
 
-    /// Whether a round trip costs more than the CPU time that avoids it.
+    /// Whether the network is slow enough for work to overlap: a round trip of 1 ms or more.
     pub fn are_slow(&self) -> bool {
         self.overlap() > 1
     }
@@ -76,8 +76,9 @@ impl RoundTrips {
         *best = micros.min(*best);
     }
 
-    /// Updates the leader's own time, which is that to its nearest quorum. Returns the time to tell
-    /// a member, in microseconds.
+    /// On the leader, updates its own round trip time: the time until the nearest quorum of
+    /// `configs` has answered. Returns the time for `member` in microseconds: that time, or the
+    /// round trip to the member if it is longer. `None` while measurements are missing.
     pub(crate) fn lead(&self, leader: u64, configs: &[BTreeSet<u64>], member: u64) -> Option<u32> {
         let fastest = self.fastest.lock();
         let time = |id: &u64| if *id == leader { Some(0) } else { fastest.of(*id) };
@@ -88,7 +89,7 @@ impl RoundTrips {
         Some(quorum.max(time(&member)?))
     }
 
-    /// Takes the time that the leader has told this node.
+    /// On a follower, adopts the time that the leader has sent.
     pub(crate) fn follow(&self, micros: u32) {
         self.micros.store(micros, Relaxed);
     }

@@ -91,7 +91,8 @@ impl PeerService {
         Ok((node, convert::vote_request_from_pb(request, own_vote).map_err(malformed)?))
     }
 
-    /// Runs a call of the stream `Calls`.
+    /// Runs one call of the stream `Calls`, which frequent calls share (`peers::connection`). A
+    /// failure becomes that call's result, and does not end the stream.
     async fn answer(self, pb::Call { id, request }: pb::Call) -> Result<pb::CallResult, Status> {
         use pb::{call::Request as Asked, call_result::Response as Answer};
         let response = match request {
@@ -392,6 +393,8 @@ impl peer_server::Peer for PeerService {
                 retired: true,
             }));
         }
+        // Only a newcomer's request is forwarded to the leader. A member has sent its request to
+        // the leader already.
         let done = if first_hop {
             node.change_membership(change, deadline).await
         } else {

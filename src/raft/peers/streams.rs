@@ -1,9 +1,13 @@
 //! Receives the leader's streams: appended entries, and snapshots.
 //!
 //! # Flow
-//! A stream of appends goes to openraft frame by frame, and each answer carries this node's access
-//! hints back. A snapshot is written to a file block by block, verified on the way, and passed to
-//! openraft once it is complete.
+//! A stream of appends goes to openraft frame by frame. On the way, this node records what each
+//! frame reports of the leader: its clock, its quorum and the round trip time. Each answer carries
+//! this node's access hints back, and the answer to a heartbeat also its fingerprints
+//! (`divergence`).
+//!
+//! A snapshot is written to a file block by block, verified on the way, and passed to openraft once
+//! it is complete.
 //!
 //! # Invariants
 //! - The first frame of each stream identifies the sender, and is checked before anything is used.
@@ -63,6 +67,7 @@ pub(crate) async fn append(
     if !node.leader_view().accepts(&LeaderReport::from_frame(&first)) {
         return Err(Status::unavailable("the leader has no quorum, and an election has begun"));
     }
+    // Only heartbeats have this field, and they have a stream of their own.
     let has_heartbeats = first.quorum_caught_up.is_some();
     let frames = futures::stream::iter([Ok(first)]).chain(frames);
     let log = node.log().clone();
@@ -82,8 +87,11 @@ pub(crate) async fn append(
                 leader_stream.0.peers().round_trips().follow(micros);
             }
         }
+        // A leader that refuses writes sends only few entries.
         let few_follow = frame.as_ref().is_ok_and(|frame| frame.refuses_writes);
-        // The entries may remove data, so they may take the space of the next snapshot.
+        // Entries need free space above the disk's low watermark, unless only few follow, and
+        // always a spare segment file. They may remove data, so the space that is kept for the next
+        // snapshot counts as free.
         let disk_is_full = !((few_follow || log.space().is_above_watermark()) && log.has_spare());
         std::future::ready(next_request(frame.map(convert::append_from_pb), disk_is_full))
     });
@@ -93,6 +101,7 @@ pub(crate) async fn append(
     Ok(answers.map(move |answer| {
         let mut answer =
             answer.map(|answer| convert::append_result_to_pb(&answer)).map_err(internal)?;
+        // Only the first answer identifies this node.
         if let Some(me) = me.take() {
             answer.from = Some(me);
             answer.feature_level = highest_level();

@@ -49,19 +49,24 @@ pub struct Witness {
     pub term: u64,
 }
 
-/// The latest message that each member has answered, and the last commit that members received.
+/// The leader's record of acknowledgements: when it sent the latest message that each member has
+/// answered, and which commits it has announced.
 #[derive(Debug, Default)]
 pub(crate) struct Acks {
     answered: Mutex<Answered>,
+    /// Notified at each answer.
     changed: watch::Sender<()>,
     /// The number of entries that members may know to be committed.
     announced: AtomicU64,
+    /// This node's leases have ended for good in all terms below this one.
     leases_ended_below: AtomicU64,
 }
 
+/// The acknowledgements of one term.
 #[derive(Debug, Default)]
 struct Answered {
     term: u64,
+    /// When the latest answered message was sent, by the member's Raft id.
     sent: BTreeMap<u64, Instant>,
 }
 
@@ -131,7 +136,8 @@ impl Acks {
 
     /// As [`Self::read_index`], if this leader and the witnesses are a quorum.
     ///
-    /// A later leader needs the vote of one of them. So none existed when the read began.
+    /// A later leader needs a vote from this quorum. So no later leader existed when the read
+    /// began.
     pub(crate) fn witnessed_index(
         &self,
         metrics: &RaftMetrics<TypeConfig>,
@@ -155,7 +161,7 @@ impl Acks {
         Some(applied.max(self.announced()).saturating_sub(1))
     }
 
-    /// Records that members are about to learn that so many entries are committed.
+    /// Records that members are about to learn that the first `committed` entries are committed.
     pub(crate) fn announce(&self, committed: u64) {
         self.announced.fetch_max(committed, Ordering::AcqRel);
     }
@@ -209,6 +215,7 @@ fn reached_by_majority<T: Ord + Copy>(
 pub(crate) struct Unanswered {
     acks: Arc<Acks>,
     member: u64,
+    /// The leader's term and the send time of each request, the oldest first.
     requests: Arc<Mutex<VecDeque<(u64, Instant)>>>,
 }
 

@@ -1,4 +1,5 @@
-//! How stale a follower's data is, from what the leader reports with each frame.
+//! How stale a follower's data is, from what the leader reports with each *frame*: an append or a
+//! heartbeat.
 //!
 //! # Purpose
 //! A node's data is *as of* a moment if it includes every write that was acknowledged by then. The
@@ -33,7 +34,7 @@ use crate::{proto::raft as pb, raft::types::TypeConfig, time::UnixMillis};
 
 /// The most frames that wait for their entry to be applied.
 const MAX_COMING: usize = 64;
-/// Frames closer together than this count as one.
+/// The least time between two frames that wait in the queue. A closer frame is dropped.
 const SPACING: Duration = Duration::from_millis(10);
 
 /// What a leader's frame reports, beside the log entries.
@@ -41,9 +42,9 @@ const SPACING: Duration = Duration::from_millis(10);
 pub(crate) struct LeaderReport {
     /// The leader's term.
     pub(crate) term: u64,
-    /// The leader's replicated clock; `None` if it has no anchor yet.
+    /// The leader's replicated clock; `None` while its anchor is not settled (`clock`).
     pub(crate) clock: Option<UnixMillis>,
-    /// How far the date is ahead of that clock, in milliseconds.
+    /// How far the cluster's wall clock is ahead of that clock, in milliseconds (`clock::date`).
     pub(crate) date_ahead_ms: i64,
     /// How long ago the leader sent the last message that a majority has acknowledged; `None`
     /// before it has applied an entry of its own term.
@@ -68,8 +69,8 @@ impl LeaderReport {
         }
     }
 
-    /// The report with the time added that the frame waited, if the leader's clock must be at
-    /// `now`.
+    /// Adds the time that the frame has waited to `quorum_age`. That time is the difference between
+    /// `now`, this node's estimate of the replicated clock, and the frame's clock.
     pub(crate) fn aged_by_clock(self, now: Option<UnixMillis>) -> Self {
         let waited = match (now, self.clock) {
             (Some(now), Some(clock)) => u64::try_from(now.0.saturating_sub(clock.0)).unwrap_or(0),
@@ -94,7 +95,7 @@ pub(crate) fn quorum_age(metrics: &RaftMetrics<TypeConfig>, acks: &Acks) -> Opti
 pub(crate) struct Freshness {
     /// Every write acknowledged by this time is applied.
     as_of: Option<Instant>,
-    /// The times that follow, each with the index that must be applied first. Both ascend.
+    /// Future values of `as_of`, each with the index that must be applied first. Both ascend.
     coming: VecDeque<(Instant, u64)>,
 }
 
@@ -127,6 +128,7 @@ impl Freshness {
         self.as_of
     }
 
+    /// Raises `as_of` by the waiting frames whose entries are applied.
     fn advance(&mut self, applied: u64) {
         while let Some((as_of, index)) = self.coming.front()
             && *index < applied

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 
 use crate::{raft::clock::SlewedClock, time::UnixMillis};
 
-/// Covers a tick and its commit, and the error of the recorded clock.
+/// How far this clock stays behind the lower bound of the replicated clock. Covers a tick and its
+/// commit, and the error of the recorded clock.
 const MARGIN_MS: i64 = 250;
 
-/// See the module's head.
+/// The clock of `local` reads. Without a leader, it follows a lower bound of the cluster's time.
 #[derive(Debug, Default)]
 pub(crate) struct LocalClock {
     time: UnixMillis,
@@ -33,8 +34,9 @@ impl LocalClock {
         self.led_at = self.led_at.max(quorum_age.and_then(|age| Instant::now().checked_sub(age)));
     }
 
-    /// The time for a read of a state with the clock `applied`. A leader counts for `patience`
-    /// after its quorum has replied. `own_quorum_age` is set if this node leads.
+    /// Returns the time for a read of a state with the clock `applied`. First advances the time,
+    /// unless a quorum has replied to a leader within `patience`. `own_quorum_age` is set if this
+    /// node leads.
     pub(crate) fn read(
         &mut self,
         clock: &SlewedClock,
@@ -47,6 +49,7 @@ impl LocalClock {
             UnixMillis(bound.0.saturating_sub(MARGIN_MS))
         };
         let (before, was_resumed) = (self.time, self.is_resumed);
+        // A leader has reported the time since. Take back what a wrong wall clock may have added.
         if self.is_resumed && clock.is_settled() {
             (self.time, self.is_resumed) = (self.time.min(bound()), false);
         }

@@ -29,20 +29,25 @@ use crate::{
 
 /// A longer time without a sign of a quorum is an outage.
 const OUTAGE_MS: u64 = 500;
-/// How far the clock may be behind at its end. So the first tick of a new leader is enough.
+/// How far the replicated clock may stay behind the end of an outage. With this margin, the first
+/// tick of a new leader is enough.
 const LAG_MS: i64 = 250;
-/// Enough to connect again, and to commit.
+/// How long reads wait for the tick if disks prevent commits. Enough to connect again, and to
+/// commit.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// Detects an outage of the leader, and tells reads when the *overdue* keys are removed: the keys
+/// that expired during the outage.
 pub(crate) struct Overdue {
     peers: Arc<Peers>,
     state: Arc<SharedState>,
     start: Instant,
     /// The last sign of a quorum, in milliseconds since `start`.
     quorum_ms: AtomicU64,
-    /// The time that the clock must reach, and when reads may continue without it.
+    /// After an outage: the time that the replicated clock must reach, and the moment from which
+    /// reads continue anyway if disks prevent commits.
     wait: Mutex<Option<(UnixMillis, Instant)>>,
-    /// Whether there is a `wait`.
+    /// Whether there is a `wait`. Saves reads the lock.
     is_waiting: AtomicBool,
     /// The applied index at the end of the last wait.
     least_index: AtomicU64,
@@ -63,7 +68,8 @@ impl Overdue {
         }
     }
 
-    /// Notes that this node runs and leads a quorum.
+    /// Records that this node runs and leads a quorum. If the previous call was more than
+    /// `OUTAGE_MS` ago, reads begin to wait.
     pub(crate) fn note_quorum(&self) {
         let now_ms = self.start.elapsed().as_millis() as u64;
         let gap_ms = now_ms.saturating_sub(self.quorum_ms.load(SeqCst));
@@ -84,7 +90,8 @@ impl Overdue {
         self.disks_prevent_commits.store(prevent_commits, SeqCst);
     }
 
-    /// The least index that a read needs. `None` while reads must wait.
+    /// The least index that a read needs. `None` while reads must wait. Ends the wait once the
+    /// clock has caught up, nothing is overdue, or the wait has timed out on failing disks.
     pub(crate) fn least_index(&self) -> Option<u64> {
         if self.is_waiting.load(SeqCst) {
             let mut wait = self.wait.lock();

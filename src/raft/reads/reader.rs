@@ -7,6 +7,11 @@
 //! round wait for the next one, and share it. A round that began before a read does not cover it.
 //! On a [slow network](crate::raft::RoundTrips), rounds overlap.
 //!
+//! [`ReadIndex`] batches the reads, and `LeaderReads` runs a round. A round tries three ways in
+//! turn: probes to the voters that were quickest last time, probes to all voters, and openraft's
+//! own round of heartbeats. After an election or an outage, it also waits until the replicated
+//! clock has caught up, so that no read sees expired keys.
+//!
 //! # The lease
 //! A lease saves the round. openraft's lease is one `election_timeout_max`. A voter that received a
 //! leader's message grants no vote, and no pre-vote, for that long after the message *arrived*. The
@@ -63,7 +68,7 @@ pub(crate) const NO_QUORUM: &str =
     "the leader has no quorum; wait until a majority of the nodes is up and connected";
 /// The most reads that wait for a round.
 const MAX_WAITING: usize = 64 * 1024;
-/// After this time without a quorum's answers, a round asks in the next way.
+/// After this time without a quorum's answers, a round tries the next of its three ways.
 const LATE: Duration = Duration::from_millis(5);
 /// How often a round checks whether the new leader's first timestamp is applied.
 const CLOCK_POLL: Duration = Duration::from_millis(5);
@@ -73,6 +78,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Runs one round until a deadline, and returns the index to wait for.
 pub type ReadIndexRound = Arc<dyn Fn(Instant) -> BoxFuture<'static, Result<u64>> + Send + Sync>;
 
+/// A read that waits for the next round.
 struct Waiting {
     deadline: Instant,
     reply: oneshot::Sender<Result<u64>>,
@@ -109,6 +115,7 @@ impl ReadIndex {
                     answer(batch, &result.await);
                     drop(slot);
                 });
+                // Wait until another round may be in flight.
                 in_flight.opens(1, overlap).await;
             }
         });
@@ -137,7 +144,7 @@ impl ReadIndex {
     }
 }
 
-/// Proves that this node leads.
+/// Proves that this node leads, and computes read indexes.
 ///
 /// After a round of openraft's, the members' answers are checked here once more, because openraft
 /// may get an earlier heartbeat's reply ([`Acks`]).
@@ -184,18 +191,19 @@ impl LeaderReads {
         (leads && !self.lacks_timestamp(term)).then_some(term)
     }
 
-    /// The replicated clock stands still without a leader. `clock::bootstrap` proposes the
-    /// timestamp if the node has no clock yet, and else the maintenance task, because something is
-    /// due.
+    /// Whether reads must wait for the first timestamp of the leader of `term`, because the
+    /// replicated clock stands still without a leader. `clock::bootstrap` proposes that timestamp
+    /// if the node has no clock yet. Otherwise reads wait only if something has expired, and then
+    /// the maintenance task proposes a tick.
     fn lacks_timestamp(&self, term: u64) -> bool {
         let (clock, state) = (self.peers.clock(), &self.state);
         let is_due = || clock.estimate().is_some_and(|now| state.read().is_due(now));
         !clock.is_settled() || state.stamped_term() < term && is_due()
     }
 
-    /// Raises an index that a quorum has just confirmed beyond the removal of overdue keys. `None`
-    /// while reads must wait for that, or if `term` is over: the index of a later term may come
-    /// before its first timestamp.
+    /// Takes an index that a quorum has just confirmed, and raises it to the entry that removed the
+    /// keys that expired during an outage (`overdue`). `None` while reads must wait for that entry,
+    /// or if `term` is over: the index of a later term may come before its first timestamp.
     pub(crate) fn after_overdue(&self, term: u64, index: u64) -> Option<u64> {
         if self.leads_and_term().1 != term {
             return None;
@@ -214,7 +222,7 @@ impl LeaderReads {
                         return Ok(index);
                     }
                 }
-                // Its error names the leader.
+                // Not the leader: run openraft's round only for its error, which names the leader.
                 None if !self.leads_and_term().0 => drop(self.round(deadline).await?),
                 None => {}
             }
@@ -227,8 +235,8 @@ impl LeaderReads {
         }
     }
 
-    /// Proves that this node still leads. Replies to entries that left after the call prove the
-    /// same as those to probes, and may come first.
+    /// Proves that this node still leads, and returns the index to wait for. Replies to appends
+    /// that were sent after this call prove the same as replies to probes, and may come first.
     async fn confirm(&self, deadline: Instant) -> Result<u64> {
         let begin = Instant::now();
         let asked = async {
@@ -321,7 +329,8 @@ impl LeaderReads {
         self.acks.led_at(&metrics, Instant::now()).filter(|_| metrics.current_term == term)
     }
 
-    /// Runs a round of openraft's.
+    /// Runs one `ReadIndex` round of openraft, and retries while the leader lacks a lease or a
+    /// quorum.
     async fn round(&self, deadline: Instant) -> Result<LogId> {
         loop {
             let confirmed =

@@ -1,4 +1,4 @@
-//! Lets the news of a commit travel with the next entry.
+//! Piggybacks the commit index on the next entry, instead of sending it in a request of its own.
 //!
 //! # Purpose
 //! openraft tells each member of every commit, by a request without entries if no entry follows at
@@ -20,8 +20,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::raft::types::TypeConfig;
 
-/// How long a member may learn of a commit later than without this module. Timers count whole
-/// milliseconds.
+/// The longest that a request without entries is held back. Timers count whole milliseconds.
 const MAX_DELAY: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -33,12 +32,13 @@ pub(crate) struct CommitNews {
 }
 
 impl CommitNews {
-    /// Sends what is held back at once: a member waits for it.
+    /// Sends the held requests at once, because a member waits for a commit.
     pub(crate) fn wanted(&self) {
         self.wanted.send_replace(());
     }
 
-    /// These requests, without those that the next one makes superfluous.
+    /// Filters the requests for one member: a request without entries is dropped if another request
+    /// follows within `MAX_DELAY`.
     pub(crate) fn join<S>(&self, requests: S) -> impl Stream<Item = Request> + Send + use<S>
     where
         S: Stream<Item = Request> + Send + Unpin,
@@ -48,6 +48,7 @@ impl CommitNews {
     }
 }
 
+/// The state of one stream that `join` filters.
 struct Held<S> {
     requests: stream::Fuse<S>,
     wanted: watch::Receiver<()>,

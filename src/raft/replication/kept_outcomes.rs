@@ -1,9 +1,10 @@
 //! The outcomes of the newest writes that nodes of other shards have forwarded.
 //!
 //! # Purpose
-//! Such a node lacks this shard's log, so it cannot find its write there when the reply is lost. It
-//! numbers the write, the number enters the log as a [`LoggedAnswer`], and every member keeps what
-//! it has applied under that number. The node then asks a survivor.
+//! A node of another shard, the *caller*, lacks this shard's log. So it cannot find its write there
+//! when the reply is lost. The caller numbers the write, the number enters the log as a
+//! [`LoggedAnswer`], and every member keeps the outcome under that number. After a lost reply, the
+//! caller asks the members for their [`Verdict`].
 //!
 //! # Invariants
 //! - As in `own_writes`, a write can take effect only in the term of its number.
@@ -38,15 +39,16 @@ use crate::{
 
 /// The numbers of forwarded writes begin here. No node counts its own writes that far.
 pub const FIRST_FORWARDED: u64 = 1 << 62;
-/// Marks the number in a command that has only this write, and so is no batch.
+/// A flag bit in a logged number: the command is this one write, and not a batch of transactions.
 const ALONE: u64 = 1 << 61;
 
-/// The memory of an outcome besides its content. With it, small outcomes use only the fixed bytes.
+/// The memory that is counted for an outcome besides its content.
 const OVERHEAD_BYTES: usize = 256;
+/// The most outcomes. With this limit, small outcomes take about the fixed size of their account.
 const MAX_COUNT: usize = accounts::KEPT_OUTCOMES.fixed() / OVERHEAD_BYTES;
 /// From this size on, an outcome displaces older ones while memory is short.
 const LARGE_BYTES: usize = 64 * 1024;
-/// The caller of an older write has asked long ago.
+/// How long an outcome is kept. By then, its caller has long asked for it.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
 /// Makes a command the forwarded write with this number. If `answer` is empty, the caller wants the
@@ -72,7 +74,7 @@ pub(crate) fn is_forwarded_part(answer: &LoggedAnswer) -> bool {
 pub enum KeptOutcome {
     /// The encoded [`Applied`] of a command.
     Encoded(Bytes),
-    /// The same with large values, which are not copied.
+    /// An [`Applied`] with large values. It is not encoded, because that would copy them.
     Large(Box<Applied>),
     /// The answer to a transaction.
     Answered(TxnResult),
@@ -87,11 +89,11 @@ pub enum Verdict {
     Never,
     /// It may still be applied, but not below this index.
     Pending(u64),
-    /// Its outcome may be among those that this member lacks.
+    /// Its term is over, but this member lacks the outcomes of some entries that may contain it.
     Unknown,
 }
 
-/// The forwarded writes of an entry, each with the place of its command.
+/// The forwarded writes of an entry, each with the index of its command in the entry.
 #[derive(Debug)]
 pub(crate) struct Forwarded(Vec<(usize, LoggedAnswer)>);
 
@@ -128,8 +130,9 @@ struct Kept {
 
 #[derive(Debug)]
 struct KeptWrite {
-    /// The caller's start, and its number for the write.
+    /// The random number of the caller's start, and the caller's number for the write.
     id: (u64, u64),
+    /// The index of the write's log entry.
     index: u64,
     applied_at: Instant,
     bytes: usize,
@@ -170,7 +173,8 @@ fn outcome_of(answer: Bytes, applied: &Applied) -> Option<(KeptOutcome, usize)> 
 }
 
 impl KeptOutcomes {
-    /// Reports an applied entry.
+    /// Keeps the outcomes of the forwarded writes in an applied entry, and drops the oldest
+    /// outcomes to make room. `outcomes` has one element for each command of the entry.
     pub(crate) fn applied(
         &self,
         LogPosition { term, index }: LogPosition,
@@ -222,6 +226,7 @@ impl KeptOutcomes {
             return Verdict::Applied(found.outcome.clone());
         }
         let next = kept.writes.back().map_or(from, |last| from.max(last.index + 1));
+        // (Whether the write's term is over, whether no outcome is missing from `from` on.)
         match (self.term.load(Relaxed) > write.term, kept.complete_from <= from) {
             (true, true) => Verdict::Never,
             (true, false) => Verdict::Unknown,

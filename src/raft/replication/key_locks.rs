@@ -1,11 +1,12 @@
-//! Lets transactions succeed that depend on what they read, although others write the same keys all
-//! the time.
+//! Keeps optimistic transactions from starving while other clients keep writing the same keys.
 //!
-//! Such a transaction fails if another write comes between, and its node tries again at once. So
-//! after a failure, the leader holds back what others write to these keys, until the transaction
-//! has succeeded, but not for long: the node may have given up. The leader sees each failure when
-//! it applies the log, so nodes need not ask. Nothing depends on it but the time that a transaction
-//! takes.
+//! An optimistic transaction fails if another write changes its read set, and its node retries at
+//! once. So after a failure, the leader gives that node a *hold* on the transaction's keys: other
+//! commands for these keys wait before the log. The hold ends when the transaction succeeds, or
+//! after a short timeout, because the node may have given up.
+//!
+//! The leader sees each failure when it applies the log, so nodes need not ask for a hold. Only
+//! latency depends on holds, never correctness.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -28,48 +29,51 @@ use crate::{
     },
 };
 
-/// How long others wait for a transaction that does not come. A node needs some milliseconds to try
-/// again.
+/// The timeout of a first hold. A node needs some milliseconds to retry.
 const SHORTEST: Duration = Duration::from_millis(50);
-/// The time for a large transaction, and for one that does not come in a shorter time.
+/// The timeout of a hold for a large transaction, and the limit for other holds: after a hold has
+/// timed out, the next one lasts four times as long.
 const LONGEST: Duration = Duration::from_secs(1);
-/// For so long the keys of a transaction that has not come are remembered.
+/// How long a hold is remembered after its timeout.
 const REMEMBERED: Duration = Duration::from_secs(3);
-/// The most of these transactions.
+/// The most timed-out holds that are remembered.
 const MAX_REMEMBERED: usize = 32;
 
 /// The keys that are held for nodes, on the leader.
 #[derive(Debug, Default)]
 pub(crate) struct KeyLocks {
     holds: Mutex<Holds>,
-    /// Whether there are any. Needs no lock.
+    /// Whether any hold is active. Needs no lock.
     any: AtomicBool,
+    /// Wakes the proposer's queue when the holds may have changed.
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Holds {
-    /// The oldest one comes first.
+    /// The active holds, the oldest first.
     present: Vec<Hold>,
-    /// Those that have ended without the transaction.
+    /// The holds that timed out before their transaction succeeded.
     given_up: VecDeque<Hold>,
-    /// How many have ended.
+    /// The number of holds that have ended so far, by success or timeout.
     ended: u64,
 }
 
 #[derive(Debug)]
 struct Hold {
+    /// The hashes of the held keys.
     keys: HashSet<u64>,
-    /// For whom: the random number of a node's start.
+    /// The owner of the hold: the random number of a node's start.
     node: u64,
     until: Instant,
+    /// The timeout with which the hold began.
     length: Duration,
 }
 
-/// A transaction in an entry that depends on what it read.
+/// An optimistic transaction in an entry.
 #[derive(Debug)]
 pub(crate) struct Dependent {
-    /// Its place in the entry.
+    /// The index of its command in the entry.
     place: usize,
     node: u64,
     keys: HashSet<u64>,
@@ -78,7 +82,7 @@ pub(crate) struct Dependent {
 }
 
 impl KeyLocks {
-    /// Changes the holds, after those have ended whose time is over.
+    /// Ends the holds that have timed out, and then calls `run` under the lock.
     fn with<T>(&self, run: impl FnOnce(&mut Holds) -> T) -> T {
         let mut holds = self.holds.lock();
         holds.give_up(Instant::now());
@@ -87,7 +91,8 @@ impl KeyLocks {
         done
     }
 
-    /// Reports the outcomes of an entry with these transactions.
+    /// Updates the holds after an entry: a failed transaction begins or extends a hold, and any
+    /// other outcome ends it. A postponed transaction has not run, and changes nothing.
     pub(crate) fn applied(&self, transactions: Vec<Dependent>, outcomes: &[Applied]) {
         for Dependent { place, node, keys, is_large } in transactions {
             let outcome = outcomes.get(place).map(|applied| &applied.outcome);
@@ -111,7 +116,7 @@ impl KeyLocks {
                 };
                 let until = Instant::now() + length;
                 match holds.present.iter_mut().find(|hold| own(hold)) {
-                    // Others had written the keys before they were held.
+                    // The retry failed too, because of writes that came before the hold.
                     Some(hold) => {
                         hold.keys.extend(keys);
                         hold.until = until.max(hold.until);
@@ -123,8 +128,8 @@ impl KeyLocks {
         }
     }
 
-    /// Whether a command must wait, because it touches a key that is held for another transaction.
-    /// The transaction that has waited for the longest time comes first.
+    /// Whether a command must wait, because it touches a held key. Only an optimistic transaction
+    /// of the node with the oldest hold on these keys may pass.
     pub(crate) fn stop(&self, command: &Bytes) -> bool {
         if !self.any.load(Ordering::Relaxed) || !Shortcut::KeyLocks.is_on() {
             return false;
@@ -172,7 +177,7 @@ impl Holds {
 }
 
 impl Dependent {
-    /// The transactions among the commands of an entry.
+    /// The optimistic transactions among the commands of an entry.
     pub(crate) fn among(commands: &[Command]) -> Vec<Self> {
         let dependent = |(place, command)| {
             let node = node_of_optimistic(command)?;
@@ -187,7 +192,8 @@ impl Dependent {
 
 /// The node that will try the transaction again if a key has changed. `None` for other commands.
 ///
-/// The leader's batches count as another node. Otherwise they would starve its long scripts.
+/// The leader's batches count as another node, by a flipped top bit. Otherwise they would starve
+/// the leader's long scripts.
 fn node_of_optimistic(command: &Command) -> Option<u64> {
     let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic());
     let is_batch = is_batch(command);

@@ -5,8 +5,9 @@
 //! node measures its own lag. The leader asks the voters whether they are caught up, and its
 //! heartbeats say whether a quorum is.
 //!
-//! A constant delay does not show in that measurement, but it makes reads time out too. So after a
-//! failed read, the node also measures its round trip to the leader.
+//! A constant network delay does not show in the measured lag, but it makes reads time out too. So
+//! after a failed read, the node also measures its round trip to the leader, and counts the
+//! resulting wait of a read as lag.
 //!
 //! # Invariants
 //! - A node never reports itself as caught up while it lags. So the quorum is one without this
@@ -33,7 +34,8 @@ use crate::{
 
 /// How often a node samples its lag.
 const ROUND: Duration = Duration::from_millis(250);
-/// The lower threshold, unless the election timeout is long. The upper one is twice as high.
+/// The lower threshold, below which a node stops lagging. Above twice this lag, a node begins to
+/// lag. A long election timeout raises both thresholds.
 const TOLERANCE: Duration = Duration::from_millis(1500);
 /// How long the lag must stay beyond a threshold.
 const HOLD: Duration = Duration::from_secs(2);
@@ -47,7 +49,8 @@ pub(crate) struct LagDetector {
     crossed_at: Option<Instant>,
     /// Whether a read has failed since the round trip was last known to be short.
     has_failed_read: bool,
-    /// A leader, and how long a read waits for it: for a round in progress, and for its own.
+    /// The Raft id of a distant leader, and how long a read waits for it: two round trips, one for
+    /// the round in progress and one for the read's own.
     read_wait: Option<(u64, Duration)>,
 }
 
@@ -104,12 +107,13 @@ pub(crate) async fn measure_round_trips(weak: Weak<Node>) {
         let (peers, tolerance) = (node.peers().clone(), node.lag_tolerance());
         drop(node);
         let begun = Instant::now();
-        // A refusal takes a round trip too.
+        // Only the duration matters. A refusal takes a round trip too.
         drop(MemberClient::new(&peers, &leader, None).term(begun + 2 * tolerance).await);
         let wait = 2 * begun.elapsed();
         let Some(node) = weak.upgrade() else { return };
         let mut detector = node.lag.lock();
-        // A shorter wait must not keep a node unready that has lagged for another reason.
+        // Only a wait above the upper threshold counts. A shorter one must not keep a node unready
+        // that has lagged for another reason.
         detector.has_failed_read = wait > 2 * tolerance;
         detector.read_wait = detector.has_failed_read.then_some((leader.id, wait));
     }

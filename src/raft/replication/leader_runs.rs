@@ -1,8 +1,8 @@
 //! Transactions that the leader runs for the clients of all nodes, because they read before they
 //! write.
 //!
-//! This module only passes them on. What they mean is the business of the protocol of the client,
-//! which the node sets with [`Runner::set`].
+//! This module only passes them on, as opaque bytes. The client's protocol interprets them, and
+//! registers its handler with [`Runner::set`].
 
 use std::{fmt, sync::OnceLock};
 
@@ -47,12 +47,12 @@ pub type RunTxns = Box<
     dyn Fn(Vec<NumberedTxn>, Instant) -> BoxFuture<'static, Vec<Result<TxnResult>>> + Send + Sync,
 >;
 
-/// Runs transactions once a protocol has said how.
+/// Holds the handler that runs transactions on the leader.
 #[derive(Default)]
 pub struct Runner(OnceLock<RunTxns>);
 
 impl Runner {
-    /// Runs transactions in this way from now on. Only the first call counts.
+    /// Sets the handler. Only the first call counts.
     pub fn set(&self, run: RunTxns) {
         let _ = self.0.set(run);
     }

@@ -5,6 +5,13 @@
 //! stream that openraft opens. All heartbeats to a member share one stream. Votes and leader
 //! transfers are single calls. A snapshot is a stream of blocks.
 //!
+//! Each *frame*, an append or a heartbeat, also carries the leader's clock and the state of its
+//! quorum. The answers bring back access hints and fingerprints of the state (`divergence`).
+//!
+//! The leader *forces* a purge of its log when it can no longer wait for slow members. A member
+//! that lacks the entries to be purged is *too far behind*: its stream fails, and it gets a
+//! snapshot.
+//!
 //! # Invariants
 //! - Each request is counted before it leaves, and each answer belongs to one request (`acks`).
 //! - A vote or an acknowledgement counts only from the node that was asked, not from a copy of its
@@ -92,7 +99,7 @@ threshold! {
     const MAX_HELD_BACK = 256, at least 2;
 }
 
-/// openraft's metrics. They exist only after the network.
+/// openraft's metrics, in a cell because openraft is built after its network.
 pub(crate) type MetricsCell = Arc<OnceLock<Metrics>>;
 
 /// What the messages to all members need.
@@ -103,11 +110,17 @@ pub(crate) struct NetworkContext {
     pub(crate) access_hints: Arc<AccessHints>,
     /// Filled once openraft is built.
     pub(crate) metrics_cell: MetricsCell,
+    /// Records the members' answers, which prove the leader's lease.
     pub(crate) acks: Arc<Acks>,
+    /// The read leases that this node has granted.
     pub(crate) grantor: Arc<Grantor>,
+    /// Briefly holds back requests that only announce a commit.
     pub(crate) commit_news: Arc<CommitNews>,
+    /// The replicated state, for its applied index and its fingerprints.
     pub(crate) state: Arc<SharedState>,
+    /// Called after a snapshot was sent.
     pub(crate) on_snapshot: OnSnapshot,
+    /// Tracks the receivers of snapshots, and forced purges.
     pub(crate) transfers: Arc<SnapshotTransfers>,
     /// See [`Node::refuses_writes`](crate::raft::node::Node::refuses_writes).
     pub(crate) majority_full: Arc<AtomicBool>,
@@ -191,6 +204,9 @@ struct Heartbeats {
 }
 
 /// A member's answers to one stream, in the order of the requests.
+///
+/// The outer error is a failed call, and the inner one Raft's rejection: a conflict or a higher
+/// vote. `Ok(Ok(Some(last)))` acknowledges the log up to `last`.
 type Answers = BoxStream<'static, Result<AppendResult<TypeConfig>, RpcError>>;
 
 /// Builds the frames of one stream.
@@ -250,6 +266,7 @@ fn unreachable(why: impl ToString) -> RpcError {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
+/// Converts a failed call, and drops the connection if it leads to the wrong node.
 fn refused(peers: &Peers, name: &str, status: &Status) -> RpcError {
     peers.note_refusal(name, status);
     unreachable(format!("{:?}: {}", status.code(), status.message()))
@@ -299,7 +316,8 @@ fn end_after_error(mut answers: Answers) -> Answers {
 }
 
 impl Heartbeats {
-    /// Waits for the answer to the last request. From `late` on, that to an earlier one will do.
+    /// Waits for the answer to the last request. From `late` on, the answer to an earlier request
+    /// will do.
     ///
     /// So heartbeats keep their interval on a slow network. With one heartbeat at a time, the lease
     /// would have to last two round trips. Reads do not rely on openraft's times (`acks`).
@@ -324,7 +342,7 @@ impl Heartbeats {
 }
 
 impl PeerNetwork {
-    /// The same connection, with its own stream of heartbeats.
+    /// A copy of this network without its stream of heartbeats.
     fn again(&self) -> Self {
         let (context, name) = (self.context.clone(), self.name.clone());
         Self { context, target: self.target, name, class: self.class, heartbeats: Mutex::default() }
@@ -343,11 +361,12 @@ impl PeerNetwork {
         FrameBuilder { context, header, unanswered, heartbeats_to }
     }
 
-    /// Opens a stream of appends. For a stream of entries, the first one follows `previous`.
+    /// Opens a stream of appends, and checks and records each answer. `previous` is the index
+    /// before the first entry; `None` for heartbeats.
     ///
-    /// On a slow link, such a stream waits behind the data of the last one. Each new attempt would
-    /// add to that data. So it waits as long as its connection lives, unless it delays a forced
-    /// purge.
+    /// On a slow link, a new stream of entries waits behind the data of the previous stream, and
+    /// each retry would add to that data. So opening a stream of entries has no timeout, unless the
+    /// member is too far behind.
     async fn open(
         &self,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
@@ -499,6 +518,7 @@ impl PeerNetwork {
         self.context.grantor.end_below(term).await;
     }
 
+    /// The client and the message for a vote or a pre-vote. Sends nothing.
     fn ask_for_vote(
         &self,
         request: &VoteRequest<TypeConfig>,
@@ -507,11 +527,13 @@ impl PeerNetwork {
         Ok((self.client(TrafficClass::Control)?, message))
     }
 
+    /// Checks the sender of a vote response, and decodes the response.
     fn granted(&self, mut answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RpcError> {
         answered_by(&self.context.peers, self.target, answer.from.take())?;
         convert::vote_response_from_pb(answer).map_err(|e| protocol(&e))
     }
 
+    /// The response to a call, unless the call's timeout passes first.
     async fn within<T>(
         &self,
         option: &RPCOption,
@@ -573,8 +595,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let mut frames = self.frames();
             let (unanswered, term) = (frames.unanswered.clone(), first.vote.leader_id.term);
             let previous = first.prev_log_id.map_or(0, |previous| previous.index);
-            // openraft also tells a member of commits while it gets a snapshot. If that failed, the
-            // backoff would delay the entries after the snapshot, until these are purged too.
+            // openraft also tells a member of commits while it gets a snapshot. Such a stream must
+            // not fail as too far behind: openraft's backoff would delay the entries after the
+            // snapshot, until these are purged too.
             let only_commits =
                 first.entries.is_empty() && self.context.transfers.is_too_far_behind(previous);
             let requests = stream::iter([first]).chain(self.context.commit_news.join(input));
@@ -672,7 +695,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let vote = convert::vote_from_pb(answer.vote)
             .map_err(|e| StreamingError::Network(NetworkError::new(&e)))?;
         self.context.transfers.arrived(self.target);
-        // The simulation fails at this line. It is no assertion, because a very long log may go.
+        // The simulation fails on this warning. It is no assertion, because a very long log may be
+        // purged legitimately.
         if cfg!(debug_assertions) && self.context.transfers.is_purged_early(last) {
             tracing::warn!(last, "the entries after a snapshot were purged during its transfer");
         }

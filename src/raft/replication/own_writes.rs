@@ -9,8 +9,8 @@
 //! - A write can take effect only in the term of its number: apply refuses it in any other. Terms
 //!   never fall along the log. So once an entry of a later term is applied here, a write that has
 //!   not taken effect never will, and may be sent again.
-//! - Nothing is said of writes under way while a snapshot replaces the state, because it may
-//!   contain them.
+//! - If a snapshot replaces the state, the outcomes of all pending writes stay unknown, because the
+//!   snapshot may contain them.
 //!
 //! # Not here
 //! Sending a write again (`service`).
@@ -43,16 +43,16 @@ pub enum WriteOutcome {
     Never,
 }
 
-/// The start of the node that has numbered a write, and the number.
+/// The random start number of the node that has numbered a write, and the write's number.
 type WriteId = (u64, u64);
 
-/// A write of this node in an entry.
+/// A write in an entry, for which this node may be waiting.
 #[derive(Debug)]
 pub(crate) struct Logged {
-    /// The place of its command.
+    /// The index of its command in the entry.
     place: usize,
     id: WriteId,
-    /// The answer, if the write is a part of that command.
+    /// The reply to its client, if the write is one transaction of a command that carries replies.
     answer: Option<Bytes>,
 }
 
@@ -68,11 +68,13 @@ pub(crate) struct OwnWrites {
 
 #[derive(Debug, Default)]
 struct UnderWay {
+    /// The last number that this node has given to a write.
     last: u64,
+    /// The term of each pending write, and the sender for its outcome.
     by_number: FxHashMap<WriteId, (u64, oneshot::Sender<WriteOutcome>)>,
 }
 
-/// A write under way. It ends with this value.
+/// A pending write. Dropping it stops the search for its outcome.
 #[derive(Debug)]
 pub struct OwnWrite {
     number: WriteNumber,
@@ -110,12 +112,13 @@ impl OwnWrites {
         self.under_way.lock()
     }
 
-    /// The term of a write that begins now: this one, or a later one that this node has seen.
+    /// The term of a write that begins now: `term`, or the term of the last applied entry if that
+    /// is later.
     pub(crate) fn term_from(&self, term: u64) -> u64 {
         term.max(self.term.load(Ordering::Relaxed))
     }
 
-    /// Begins a write for the leader of [such a term](Self::term_from).
+    /// Numbers a new write, whose term comes from [`Self::term_from`].
     pub(crate) fn begin(self: &Arc<Self>, term: u64) -> OwnWrite {
         let mut under_way = self.lock();
         // Under the lock, so that the end of this term cannot be missed.
@@ -125,8 +128,8 @@ impl OwnWrites {
         self.watch(&mut under_way, number)
     }
 
-    /// The same for a part of a transaction that a node of another shard has numbered. `None` if
-    /// its term is not that one.
+    /// As [`Self::begin`], for a transaction that a node of another shard has numbered. `None`
+    /// unless the number has the term of a write that begins now.
     pub(crate) fn begin_as(self: &Arc<Self>, term: u64, number: WriteNumber) -> Option<OwnWrite> {
         let mut under_way = self.lock();
         (self.term_from(term) == number.term).then(|| self.watch(&mut under_way, number))
@@ -158,7 +161,8 @@ impl OwnWrites {
         own
     }
 
-    /// Reports an applied entry with these writes.
+    /// Sends their outcomes to the writes in an applied entry of `term`. If that term is new, also
+    /// tells all pending writes of earlier terms that they will never take effect.
     pub(crate) fn applied(&self, term: u64, own: Vec<Logged>, outcomes: &[Applied]) {
         debug_assert!(term >= self.term.load(Ordering::Relaxed), "the applied term goes back");
         let is_later = term > self.term.load(Ordering::Relaxed);
@@ -174,10 +178,10 @@ impl OwnWrites {
                 Some(answer) if matches!(applied.outcome, Outcome::Txn { succeeded: true, .. }) => {
                     WriteOutcome::Answered(TxnResult { revision: applied.revision, answer })
                 }
-                // The leader runs the changes again.
+                // The batch has failed, and the leader runs its transactions again.
                 Some(_) => continue,
             };
-            // A write of another term was refused, and the end of its term says so.
+            // Apply has refused a write whose term `of` is not the entry's, so it gets `Never`.
             if let Some((of, sender)) = under_way.by_number.remove(&id) {
                 debug_assert!(of >= self.term.load(Ordering::Relaxed), "a write outlives its term");
                 // The leader's answer may have been faster.

@@ -32,18 +32,20 @@ threshold! {
     /// The most bytes of a command that is not cut.
     const WHOLE_BYTES = USUAL_WHOLE_BYTES, at least 1024;
 }
+/// The value of `WHOLE_BYTES` unless a test shrinks it: 4.25 MiB.
 const USUAL_WHOLE_BYTES: usize = MAX_BATCH_BYTES + 256 * 1024;
-/// A piece has this part of those bytes.
+/// A piece has at most `USUAL_WHOLE_BYTES` divided by this number: about 1 MiB.
 const PIECES: usize = 4;
-/// A command with more bytes and more [steps](Cost::steps) takes much memory, so it is cut too.
+/// Bytes and [steps](Cost::steps). A command above both takes much memory, so it is cut too.
 const MANY_OPERATIONS: (usize, usize) = (256 * 1024, 100_000);
-/// How long such a command waits for free memory.
+/// The longest wait for free memory of a command with more steps than `MANY_OPERATIONS`.
 const MEMORY_PATIENCE: Duration = Duration::from_secs(5);
-/// How often a command looks whether its keys are still held for another one.
+/// How often a command checks whether its keys are still held for a transaction (`key_locks`).
 const HELD_PAUSE: Duration = Duration::from_millis(20);
 
-/// The same for a command with this cost, behind which other large commands wait. The long timeout
-/// of one with very many operations is for running them, so that one waits only briefly.
+/// Waits for `bytes` of free memory for a command with this cost, while other large commands wait
+/// behind it. A command with very many operations has a long timeout, but that is meant for running
+/// them, so such a command waits only briefly.
 ///
 /// # Errors
 /// `ResourceExhausted` if the memory does not come.
@@ -80,7 +82,8 @@ impl Node {
             })
     }
 
-    /// As [`Self::propose`]. Only the last step can have an unknown outcome.
+    /// As [`Self::propose`], for a command that needs pieces or evictions first. Only the last step
+    /// can have an unknown outcome.
     pub(crate) async fn propose_in_steps(
         &self,
         command: Bytes,
@@ -100,6 +103,7 @@ impl Node {
         let _turn = timeout_at(deadline, turn).await.map_err(late)?;
         wait_for_memory_in_turn(cost.memory, cost, deadline).await?;
         let plan = self.plan_eviction(&command, cost).await;
+        // The last step: the command itself, or the `Assemble` that applies its pieces.
         let (mut last, mut dependent) = (command, Vec::new());
         let is_cut = self.needs_pieces(&last, cost);
         if is_cut {
@@ -126,6 +130,7 @@ impl Node {
         if let Some(EvictionPlan { slice, slices }) = plan {
             let slice = encode_command(&Command::new(slice));
             for _ in 0..slices {
+                // `Collection` means that the slice has evicted keys, and more must go.
                 let Outcome::Collection(_) = self.prepare(slice.clone(), deadline).await? else {
                     break;
                 };
@@ -140,10 +145,12 @@ impl Node {
             }
             applied => applied?,
         };
+        // Apply has seen only pieces, so report the outcome of a cut transaction here.
         key_locks.applied(dependent, std::slice::from_ref(&applied));
         Ok(applied)
     }
 
+    /// Plans the evictions for a command on a fork of the state. `None` if it needs no such plan.
     async fn plan_eviction(&self, command: &Bytes, cost: &Cost) -> Option<EvictionPlan> {
         let command = cost.grows_much().then(|| decoded(command).ok())??;
         let (fork, hold) = {
@@ -156,7 +163,8 @@ impl Node {
         plan.ok()?
     }
 
-    /// Proposes a step before the last one.
+    /// Proposes a step before the last one. Even if the step's outcome is unknown, the command
+    /// itself was surely not applied.
     async fn prepare(&self, step: Bytes, deadline: Instant) -> Result<Outcome> {
         match self.propose_step(step, deadline).await {
             Err(Error::OutcomeUnknown(_)) => Err(interrupted(deadline)),
@@ -180,7 +188,8 @@ fn piece_bytes(command_bytes: usize, whole_bytes: usize) -> usize {
     command_bytes.div_ceil(PIECES).clamp(whole_bytes / PIECES, USUAL_WHOLE_BYTES / PIECES)
 }
 
-/// The error of a command whose last step was never proposed.
+/// The error of a command whose last step was never proposed. Before the deadline it is
+/// `NotLeader`, so that the command is sent again.
 fn interrupted(deadline: Instant) -> Error {
     match Instant::now() < deadline {
         true => Error::NotLeader { leader: None },

@@ -1,4 +1,9 @@
 //! The commands that wait for the proposer, and how many of them fit into one entry.
+//!
+//! Commands leave in the order of their arrival, with three exceptions. The leader's own commands
+//! go first. Batches of transactions go first after a *turn*, in which the proposer has waited for
+//! them (`turns`). And a command waits while its keys are *held* for the retry of a transaction
+//! (`key_locks`).
 
 use std::{
     collections::VecDeque,
@@ -48,24 +53,29 @@ pub(crate) struct Queued {
     /// See [`Cost::steps`](crate::state::Cost::steps).
     pub(crate) steps: usize,
     pub(crate) priority: Priority,
+    /// Decides atomically whether the proposer takes the command or its caller abandons it.
     pub(crate) dispatch: DispatchState,
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<Result<Applied>>,
+    /// The trace of the command's request.
     pub(crate) parents: Parents,
+    /// The span of the wait in this queue, which ends with this value.
     pub(crate) _step: StepSpans,
 }
 
-/// The commands in their order, except for those whose keys are held for others.
+/// The proposer's end of the queue.
 pub(crate) struct Queue {
+    /// The commands of clients, and batches.
     arriving: mpsc::Receiver<Queued>,
     /// Commands with [`Priority::Leader`].
     own: mpsc::Receiver<Queued>,
-    /// Comes before `arriving`: it did not fit into the last entry, or its keys are no longer held.
+    /// Commands that have left `arriving`, and go before it: one that did not fit into the last
+    /// entry, commands whose hold may have ended, and those that were sorted by priority.
     first: VecDeque<Queued>,
     key_locks: Arc<KeyLocks>,
-    /// Their keys are held for others.
+    /// Commands whose keys are held for a transaction.
     held_back: VecDeque<Queued>,
-    /// The number of holds that had ended when `held_back` was searched last.
+    /// The number of holds that had ended when `held_back` was last checked.
     ended: u64,
 }
 
@@ -79,7 +89,7 @@ impl Queue {
         Self { arriving, own, first, key_locks, held_back, ended: 0 }
     }
 
-    /// The next command. `None` if nobody is left who could send one.
+    /// Waits for the next command. `None` once a channel has closed.
     pub(crate) async fn next(&mut self) -> Option<Queued> {
         loop {
             if let Some(queued) = self.try_next() {
@@ -94,7 +104,7 @@ impl Queue {
         }
     }
 
-    /// Whether a command did not fit into the last entry.
+    /// Whether commands wait in `first`, such as one that did not fit into the last entry.
     pub(crate) fn has_leftovers(&self) -> bool {
         !self.first.is_empty()
     }
@@ -107,6 +117,8 @@ impl Queue {
         self.first.make_contiguous().sort_by_key(|queued| queued.priority);
     }
 
+    /// The next command that may be proposed now. Skips abandoned commands of clients, and sets
+    /// those with held keys aside.
     pub(crate) fn try_next(&mut self) -> Option<Queued> {
         if let Ok(own) = self.own.try_recv() {
             return Some(own);
@@ -121,6 +133,7 @@ impl Queue {
         loop {
             let next = self.first.pop_front().or_else(|| self.arriving.try_recv().ok())?;
             let Some(command) = next.command.upgrade() else { continue };
+            // If too many commands are held back, further ones pass in spite of the holds.
             if self.held_back.len() == MAX_QUEUED || !self.key_locks.stop(&command) {
                 return Some(next);
             }

@@ -23,8 +23,9 @@
 //! - If openraft refuses an entry before appending it, because the leader lacks a lease for a
 //!   moment, the entry is proposed again. An entry that may have been appended never is. No entry
 //!   overtakes a refused one, because that one is not on the disk.
-//! - The commands that apply has postponed keep their slot and their order, and get another entry.
-//!   On a slow network, the entries that are already in flight overtake them.
+//! - Apply postpones the rest of an entry that has become too costly. Those commands keep their
+//!   slot in the window and their order, and get another entry. On a slow network, the entries that
+//!   are already in flight overtake them.
 //!
 //! # Not here
 //! Finding the leader (`service`), and the meaning of commands (`state`).
@@ -143,10 +144,12 @@ pub(crate) struct Proposer {
     queue: mpsc::Sender<Queued>,
     /// For [`Priority::Leader`].
     own_queue: mpsc::Sender<Queued>,
-    /// The bytes of the commands whose callers wait, and how many of them need no free memory.
+    /// The bytes of all commands whose callers wait for an outcome.
     pending_bytes: Arc<AtomicUsize>,
+    /// Up to this many pending bytes, a command is queued without a check for free memory.
     share_bytes: usize,
     tick: Arc<Notify>,
+    /// When this node last proposed an entry.
     proposed: Arc<Mutex<Option<Instant>>>,
     pub(crate) turns: Turns,
 }
@@ -204,7 +207,8 @@ impl Proposer {
         *self.proposed.lock()
     }
 
-    /// Proposes an encoded command on this node, and returns its outcome.
+    /// Proposes an encoded command on this node, and returns its outcome. `steps` is the command's
+    /// time in apply, as a number of plain operations.
     pub(crate) async fn propose(
         &self,
         command: Bytes,
@@ -250,6 +254,7 @@ impl Proposer {
     }
 }
 
+/// The task that turns queued commands into log entries.
 struct ProposerTask {
     raft: Arc<Raft>,
     metrics: Metrics,
@@ -259,6 +264,7 @@ struct ProposerTask {
     on_propose: OnPropose,
     ticks: Arc<Notify>,
     turn_requests: TurnRequests,
+    /// Shared with `Proposer::proposed`.
     proposing: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -268,8 +274,10 @@ impl ProposerTask {
         loop {
             // While the window is full the queue fills, and the next entry carries more.
             self.in_flight.opens(1, self.peers.round_trips().overlap()).await;
-            // A batch may fill its entry, and so may the other commands. Then they alternate.
+            // A batch of transactions may fill a whole entry. If that left other commands out, the
+            // next entry has no turn, so that they do not starve.
             let allows_turn = !(std::mem::take(&mut had_turn) && queue.has_leftovers());
+            // The entry's first command, or `None` for a tick.
             let first = tokio::select! {
                 biased;
                 Some(request) = self.turn_requests.next(), if allows_turn => {
@@ -288,7 +296,7 @@ impl ProposerTask {
                 },
                 () = self.ticks.notified() => None,
             };
-            // Here and not in apply, so that reads do not wait.
+            // The leader waits for memory here and not in apply, so that reads do not wait.
             memory::backpressure().await;
             let now = match self.stamp().await {
                 Ok(now) => now,
@@ -358,6 +366,7 @@ impl ProposerTask {
     }
 }
 
+/// The channel for a command's outcome, and the caller's deadline.
 type Caller = (oneshot::Sender<Result<Applied>>, Instant);
 
 /// An entry in flight, with the callers that wait for it. If it is dropped before its fate is
@@ -369,6 +378,7 @@ struct EntryInFlight {
     _slot: Slot,
 }
 
+/// Hands an entry to openraft, which calls `EntryInFlight::settle` with the result.
 async fn submit(raft: &Arc<Raft>, proposed: EntryInFlight) {
     let (entry, again) = (Proposal(proposed.entry.clone(), proposed.parents.clone()), raft.clone());
     let reply = Reply::new(proposed.parents.clone(), move |result| proposed.settle(again, result));
@@ -400,6 +410,7 @@ impl EntryInFlight {
         }
     }
 
+    /// Submits a refused entry again after a pause, unless all callers' deadlines are too near.
     async fn try_again(self, raft: Arc<Raft>) {
         let last_deadline = self.callers.iter().map(|(_, deadline)| *deadline).max();
         if last_deadline.is_none_or(|last| Instant::now() + RETRY_INTERVAL >= last) {
@@ -413,6 +424,7 @@ impl EntryInFlight {
         submit(&raft, self).await;
     }
 
+    /// Gives each caller its outcome. Postponed commands are submitted again as a new entry.
     fn succeed(mut self, raft: Arc<Raft>, Outcomes(outcomes): Outcomes) {
         debug_assert_eq!(outcomes.len(), self.callers.len(), "one outcome for each command");
         let mut callers = std::mem::take(&mut self.callers);

@@ -41,7 +41,8 @@ threshold! {
 }
 /// A fork retains what the applied state replaces, so it is dropped after this time.
 const LIFETIME: Duration = Duration::from_millis(250);
-/// If a fork lacks more applied entries, a new one costs less than they do.
+/// A fork that is more entries behind the applied state is replaced: a new fork costs less than
+/// applying these entries.
 const MAX_BEHIND: u64 = 8;
 
 /// The tail of a node. It has a fork only while transactions use it.
@@ -53,18 +54,22 @@ pub struct Tail {
     forks: Mutex<Forks>,
 }
 
+/// The current fork, and what is remembered of earlier ones.
 #[derive(Debug, Default)]
 struct Forks {
     current: Option<Fork>,
-    /// How many there have been.
+    /// The number of forks so far, and so the number of the current one.
     count: u64,
-    /// An entry that a new fork could not take. None is made until it is applied.
+    /// The last entry that a new fork could not apply. No fork is made until the shared state has
+    /// applied that entry.
     too_heavy: Option<LogPosition>,
 }
 
+/// A copy-on-write clone of the state, with further entries of the log applied.
 #[derive(Debug)]
 struct Fork {
     machine: Machine,
+    /// The work of the entries that were applied to the fork. At most `MAX_WEIGHT`.
     weight: usize,
     _hold: Hold,
 }
@@ -74,7 +79,8 @@ impl Tail {
         Arc::new(Self { shared, log, turns, forks: Mutex::default() })
     }
 
-    /// Waits until the next entry may begin with a batch. `None` if that takes long.
+    /// Waits for a turn, in which the caller's batch of transactions goes first in the next entry.
+    /// `None` if no turn comes soon.
     pub async fn turn(&self) -> Option<Turn> {
         self.turns.take().await
     }
@@ -104,7 +110,7 @@ impl Tail {
             let at = fork.machine.last_applied();
             at.is_some_and(|at| at.term == term && at.index + MAX_BEHIND >= applied.index)
         };
-        // Taken out, so that a panic leaves none.
+        // The fork is taken out, so that a panic leaves no half-applied fork behind.
         if let Some(mut fork) = forks.current.take() {
             if is_useful(&fork) && self.extend(&mut fork, term, last.index).is_ok() {
                 return read(&forks.current.insert(fork).machine);
@@ -126,7 +132,8 @@ impl Tail {
         read(&forks.current.insert(fork).machine)
     }
 
-    /// Applies the entries up to `last`, or returns the index of one that it cannot take.
+    /// Applies the log's entries up to index `last` to the fork. The error is the index of an entry
+    /// that is too heavy, is blank or a membership change, is of another term, or cannot be read.
     fn extend(&self, fork: &mut Fork, term: u64, last: u64) -> Result<(), u64> {
         let machine = &mut fork.machine;
         let at = machine.last_applied().filter(|at| at.term == term && !machine.is_unloaded());
@@ -146,6 +153,7 @@ impl Tail {
         if next > last { Ok(()) } else { Err(next) }
     }
 
+    /// Drops the fork with this number after `LIFETIME`, unless a newer fork has replaced it.
     async fn expire(self: Arc<Self>, number: u64) {
         sleep(LIFETIME).await;
         let Forks { current, count, .. } = &mut *self.forks.lock();

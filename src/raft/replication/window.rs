@@ -1,4 +1,9 @@
-//! Backpressure for a task that sends batches: counts those in flight, and their bytes.
+//! Backpressure for a task that sends batches, such as log entries or forwarded commands: counts
+//! the batches in flight, and their bytes.
+//!
+//! The task waits until the window opens, and then holds a `Slot` while its batch is in flight. No
+//! batch may follow an *exclusive* one. The proposer keeps an entry exclusive until the entry is on
+//! this node's disk, because openraft may refuse it before, and no entry may overtake a retry.
 
 use std::sync::Arc;
 
@@ -35,7 +40,9 @@ pub struct Slot {
 }
 
 impl Window {
-    /// Waits until fewer than `always` batches are in flight, or fewer than `most` small ones.
+    /// Waits until another batch may start: the newest batch is not exclusive, and fewer than
+    /// `always` batches are in flight, or fewer than `most` with less than `OVERLAP_BYTES` in
+    /// total.
     pub async fn opens(&self, always: usize, most: usize) {
         let is_open = |now: &InFlight| {
             let may_overlap = now.count < most && now.bytes < OVERLAP_BYTES.get();
@@ -79,6 +86,7 @@ impl Window {
             number = now.newest + 1;
             let (count, bytes) = (now.count + 1, now.bytes + bytes);
             *now = InFlight { count, bytes, newest: number, is_exclusive };
+            // A new batch cannot open the window, so no waiter is woken.
             false
         });
         Slot { window: self.clone(), number, bytes }

@@ -1,9 +1,13 @@
 //! Which commands a leader accepts while disks are full.
 //!
-//! Commands that remove data are accepted, but their log entries take space too. They may use most
-//! of the watermark. Beyond that, they share an allowance that fits into the log's spare segment.
-//! Its second half is for bulk removals, so that a flood of `DEL` cannot keep out `FLUSHDB`.
-//! Likewise, locks get only its first quarter.
+//! A node refuses writes once its free disk space is below a threshold, the *watermark*. The leader
+//! still accepts removals and locks, but their log entries take space too:
+//!
+//! - They are accepted without a limit while a quarter of the watermark is free.
+//! - Below that, they share an *allowance*. It fits into the *spare segment*, a file that the log
+//!   has allocated in advance. Locks may use the first quarter of the allowance, removals the first
+//!   half, and bulk removals all of it. So a flood of `DEL` cannot keep out `FLUSHDB`.
+//! - Without a spare segment, every command is refused.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -15,7 +19,7 @@ use crate::{
     state::{DiskUse, codec::decode_command},
 };
 
-/// Half of the smallest segment of the log.
+/// The size of the allowance: half of the smallest segment of the log.
 const ALLOWANCE_BYTES: u64 = 512 * 1024;
 /// About what a log entry takes besides its command.
 const ENTRY_BYTES: u64 = 64;
@@ -25,10 +29,12 @@ const ENTRY_BYTES: u64 = 64;
 pub(crate) struct RemovalAllowance(AtomicU64);
 
 impl RemovalAllowance {
+    /// Makes the whole allowance available again, once the disk has space for removals.
     pub(crate) fn renew(&self) {
         self.0.store(0, Relaxed);
     }
 
+    /// Counts `bytes`. Returns false if the used part would then exceed `limit`.
     fn take(&self, bytes: u64, limit: u64) -> bool {
         let fits = self.0.load(Relaxed) + bytes <= limit;
         fits && self.0.fetch_add(bytes, Relaxed) + bytes <= limit
@@ -54,6 +60,7 @@ impl Node {
         if self.log.space().allows_removals() || self.removal_allowance.take(bytes, limit) {
             return Ok(());
         }
+        // Only a lock has a limit below half of the allowance, so `DEL` may still be accepted.
         refuse(if limit < ALLOWANCE_BYTES / 2 {
             "delete keys, or "
         } else {

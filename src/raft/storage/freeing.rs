@@ -1,4 +1,9 @@
-//! Frees what the state has let go of, in small steps, so that clients do not notice it.
+//! Lazy freeing: a background thread frees the data that apply has detached from the state
+//! (*garbage*), such as a deleted collection or keyspace.
+//!
+//! The thread works in small steps and sleeps between them, so that clients do not notice it. It
+//! sleeps less while clients write much, and not at all while the backlog is large or memory is
+//! short.
 
 use std::{
     sync::{
@@ -16,30 +21,33 @@ use crate::{
     store::Throttle,
 };
 
-/// So many bytes of garbage, or of new entries, are many.
+/// From this size on, garbage or newly applied data counts as large.
 const MANY_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Large garbage waits so long. The clients of a keyspace that has just moved away come first.
+/// The delay before very large garbage is freed, unless the memory is needed. The clients of a
+/// keyspace that has just moved away are served first.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// The rests while nobody needs the memory. They are longer than usual, because the allocator's
-/// thread returns the pages to the system, which takes twice as long as freeing.
+/// The ratio of sleep to work while nobody needs the memory. It is higher than usual, because the
+/// allocator's thread returns the pages to the system, which takes twice as long as freeing.
 const LONG_REST: u32 = 4 * Throttle::REST;
 
-/// Garbage, and the size of all entries that were applied before it.
+/// Garbage, the value of `applied_bytes` when it was queued, and the hold that registers its memory
+/// as about to be freed.
 type Queued = (Garbage, u64, Hold);
 
-/// The thread's queue. The thread ends with it.
+/// The queue of the freeing thread. The thread ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Freeing {
     queue: Sender<Queued>,
     /// The sum of the weights of all garbage that is not freed yet.
     backlog: Arc<AtomicU64>,
+    /// The size of all entries that this node has applied since its start.
     applied_bytes: Arc<AtomicU64>,
 }
 
 impl Freeing {
-    /// `applied_bytes` grows with each entry.
+    /// Starts the thread. The caller adds the size of each applied entry to `applied_bytes`.
     pub(crate) fn new(applied_bytes: Arc<AtomicU64>) -> Self {
         let (queue, garbage) = channel();
         let backlog = Arc::<AtomicU64>::default();
@@ -54,22 +62,24 @@ impl Freeing {
         Self { queue, backlog, applied_bytes }
     }
 
-    /// Frees this soon.
+    /// Queues garbage for the thread.
     pub(crate) fn free(&self, garbage: Garbage) {
         if !garbage.is_empty() {
             self.backlog.fetch_add(weight(garbage.bytes()), Relaxed);
-            // What the queue returns is freed here.
+            // Without the thread, `send` returns the garbage, which is then freed here.
             drop(self.queue.send((garbage, self.applied_bytes.load(Relaxed), Hold::garbage())));
         }
     }
 }
 
-/// What garbage counts in the backlog. One large deletion alone is no reason to hurry.
+/// The bytes that garbage counts in the backlog. The cap keeps one large deletion alone from
+/// switching the throttle off.
 fn weight(bytes: u64) -> u64 {
     bytes.min(MANY_BYTES)
 }
 
-/// How many times as long as it has worked the thread rests. Memory comes before speed.
+/// The thread's ratio of sleep to work. `arrived_bytes` is the size of the entries that were
+/// applied since the current garbage was queued. Memory matters more than the clients' latency.
 fn rests(backlog: u64, arrived_bytes: u64) -> u32 {
     if backlog >= 2 * MANY_BYTES {
         0

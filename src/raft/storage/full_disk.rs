@@ -7,7 +7,8 @@
 //! - If the leader's disk hangs, and those of a majority work, leadership moves to one of them.
 //! - In an election, a node without room or with a hung disk lets the others try first.
 //!
-//! The same answers tell the leader the date (`clock::date`), and whether a quorum is caught up
+//! Every 500 ms, the leader asks the other members for the state of their disks. The same replies
+//! tell the leader the date (`clock::date`), and whether a quorum is caught up
 //! (`replication::lag`).
 //!
 //! # Invariants
@@ -34,12 +35,13 @@ use crate::{raft::node::Node, state::has_quorum};
 
 /// How often a node looks at its disk, and a leader at those of the other members.
 const ROUND: Duration = Duration::from_millis(500);
-/// How many of the longest election timeouts the others have to elect a leader with room. One is
-/// the last leader's lease. An election begins within the second one, and a repeated one within the
-/// third.
+/// How long a node with a full or hung disk delays its candidacy, in maximal election timeouts. The
+/// first timeout is the last leader's lease. An election begins within the second one, and a
+/// repeated election within the third.
 const OTHERS_FIRST: u32 = 3;
 
-/// Runs until the node is dropped.
+/// From `may_vote_from` on, switches this node's candidacy on or off in each round, and compares
+/// the members' disks while this node leads. Runs until the node is dropped.
 pub(crate) async fn run(node: Weak<Node>, may_vote_from: Instant) {
     tokio::time::sleep_until(may_vote_from).await;
     let mut rounds = tokio::time::interval(ROUND);
@@ -51,8 +53,8 @@ pub(crate) async fn run(node: Weak<Node>, may_vote_from: Instant) {
             node.removal_allowance.renew();
         }
         node.raft().runtime_config().elect(node.may_stand());
-        // Checked afterwards: a stop meanwhile switches elections off either before or after this
-        // line.
+        // Checked after the line above, so that this task cannot switch elections on again after a
+        // concurrent shutdown has switched them off.
         if node.stopping.load(Ordering::Acquire) {
             node.raft().runtime_config().elect(false);
         } else if node.is_leader() {
@@ -66,8 +68,8 @@ pub(crate) async fn run(node: Weak<Node>, may_vote_from: Instant) {
     }
 }
 
-/// Refuses writes if they would fail for lack of room. Transfers leadership if they would succeed
-/// on another leader.
+/// One round of the leader: asks the other voters for their disks. Refuses writes if no majority
+/// has disk space, and transfers leadership if writes would succeed on another leader.
 async fn compare_disks(node: &Node) {
     let me = node.peers().local_node().raft_id;
     let members = node.effective_membership();
@@ -84,7 +86,7 @@ async fn compare_disks(node: &Node) {
     let own = (me, &node.peers().local_node().name, leader_hangs);
     let others =
         answers.iter().map(|answer| (answer.from.raft_id, &answer.from.name, answer.disk_hangs));
-    // A member that does not answer stays in the list, or out of it.
+    // A member that does not reply keeps its last recorded state.
     for (id, name, hangs) in others.chain([own]) {
         node.record_disk(id, name, hangs);
     }
@@ -100,19 +102,23 @@ async fn compare_disks(node: &Node) {
         (true, false) => tracing::info!("a majority has free disk space; accepting writes"),
         _ => {}
     }
+    // If a majority has replied, its wall clocks determine the date.
     if has_quorum(configs, |id| full.contains_key(id)) && node.peers().clock().is_settled() {
         let own = node.peers().clock().sample();
         let times: Vec<_> = answers.iter().map(|answer| answer.time).chain([own]).collect();
         node.peers().clock().compare_date(&times);
     }
     let works = |id: &u64| has_room(id) && !node.hung_disks().contains_key(id);
-    // A full disk takes ticks while it has a spare segment. The others do not report theirs.
+    // Reads need to know whether disks keep the leader from committing even a tick (an empty
+    // entry). A full disk takes ticks while the log has a preallocated spare segment. Other members
+    // do not report their spares, so a full disk there counts as failing.
     let leader_fails = leader_hangs || leader_full && !node.log().has_spare();
     let other_fails = answers.iter().any(|answer| answer.disk_full || answer.disk_hangs);
     let others_suffice = has_quorum(configs, |id| *id == me || works(id));
     node.leader_view().note_disks(leader_fails || other_fails && !others_suffice);
     let why = if leader_hangs { "hangs" } else { "is full" };
     if (leader_full || leader_hangs) && has_quorum(configs, works) {
+        // The empty name selects the most caught-up voter.
         match node.transfer_leader("").await {
             Ok(leader) => tracing::info!(%leader, "this disk {why}; leadership transferred"),
             Err(error) => tracing::debug!(%error, "this disk {why}; leadership not transferred"),
@@ -133,6 +139,7 @@ async fn check_learners(node: &Node) {
 }
 
 impl Node {
+    /// Adds a member to the hung disks, or removes it.
     fn record_disk(&self, id: u64, name: &str, hangs: bool) {
         let mut hung = self.hung_disks();
         hung.remove(&id);

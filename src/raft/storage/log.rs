@@ -46,7 +46,8 @@ pub(crate) type OnSynced = Arc<dyn Fn(u64) + Send + Sync>;
 pub(crate) struct LogStorage {
     log: Log,
     on_synced: OnSynced,
-    /// The proposer's entries in flight.
+    /// The proposer's entries in flight. Once its newest entry is synced here, the next one may
+    /// follow.
     proposed: Window,
 }
 
@@ -229,6 +230,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // `steps` are the trace spans of the sync. `proposal` is the number of the proposer's entry
+        // that holds back further entries until this sync.
         let (mut steps, mut proposal) = (Vec::new(), None);
         let entries = entries.into_iter().inspect(|entry| {
             if let EntryPayload::Normal(Proposal(_, parents)) = &entry.payload {

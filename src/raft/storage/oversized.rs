@@ -1,8 +1,10 @@
-//! Keeps a node within its memory limit beside values that were written under a higher one.
+//! Keeps a node within its memory limit when it must load or apply values that were written under a
+//! higher memory limit.
 //!
-//! The reserve of every node has room for one copy of the largest value, but not for several. So a
-//! step that is larger than this node's limit admits waits until the memory is free. If it does not
-//! become free, the step fails before it allocates. Nothing here affects other steps.
+//! A *step* is the apply of one entry, or the decoding of one section of a snapshot. It is
+//! *oversized* if it allocates more than the largest message that this node's limit admits. The
+//! node's reserve holds one copy of the largest value, but not several. So an oversized step waits
+//! until its memory is free, or else fails before it allocates. Other steps never wait here.
 
 use std::{io, time::Duration};
 
@@ -14,9 +16,11 @@ use crate::{
 };
 
 const MIB: u64 = 1 << 20;
-/// In this time, clients give way and the allocator returns its free pages.
+/// How long a step waits for memory. In this time, clients release memory and the allocator returns
+/// its free pages.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Beside a snapshot, a step also copies the frozen pieces of its command, and then moves them.
+/// While a snapshot is written, a step needs this multiple of its bytes: it also copies the frozen
+/// pieces of its command, and then moves them.
 const COPIES_BESIDE_SNAPSHOT: u64 = 3;
 
 /// The limit for values that this node's memory allows.
@@ -24,12 +28,12 @@ pub(super) fn own_limit() -> ValueLimit {
     ValueLimit::of_memory(memory::watermarks().map_or(0, |marks| marks.limit))
 }
 
-/// Whether a step that allocates so many bytes needs [`wait_for_room`].
+/// Whether a step that allocates `bytes` needs [`wait_for_room`].
 pub(super) fn is_oversized(bytes: u64) -> bool {
     bytes > own_limit().message_bytes() as u64
 }
 
-/// Blocks the thread until an oversized step may allocate so many bytes.
+/// Blocks the thread until a step may allocate `bytes`. Returns at once unless it is oversized.
 ///
 /// # Errors
 /// Of the kind `OutOfMemory`, with the memory limit that this node needs.
@@ -56,6 +60,7 @@ pub(in crate::raft) fn wait_for_room(
             );
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, message));
         }
+        // Reserves the memory, so that clients do not take it meanwhile.
         memory::promise(bytes);
         std::thread::sleep(memory::POLL);
     }

@@ -1,8 +1,10 @@
-//! Makes the state of a data directory without a quorum, for a backup.
+//! Rebuilds the state from the snapshot and the log of a data directory, for a backup without a
+//! quorum.
 //!
-//! As in a recovery, entries count that are not known to be committed: they may have been
-//! acknowledged. A write that follows a committed entry was acknowledged after that entry's
-//! timestamp. So the state has every write that was acknowledged before the last such timestamp.
+//! As in a recovery, the replay also applies entries that are not known to be committed, because
+//! the leader may have acknowledged them. Writes that this log lacks follow its last committed
+//! entry, and were acknowledged after that entry's timestamp. So the state is complete until that
+//! time (`complete_until`).
 
 use std::path::Path;
 
@@ -25,14 +27,14 @@ pub struct Replayed {
     pub cluster: ClusterId,
     /// The state has every write that was acknowledged before this time of the replicated clock.
     pub complete_until: UnixMillis,
-    /// The revision before which it has stopped.
+    /// The revision before which the replay was asked to stop, if any.
     pub before_revision: Option<u64>,
     /// How far the date is ahead of the replicated clock, in milliseconds.
     pub date_ahead_ms: i64,
 }
 
 /// Applies the log of a data directory to its snapshot, up to its end or until `before_revision`.
-/// `step` gets the bytes that were read so far, and may end the work.
+/// `step` is called with the number of bytes read so far, and cancels the replay by an error.
 ///
 /// # Errors
 /// `Invalid` if the directory has no data, or not that revision. `Storage` if it cannot be read.
@@ -74,6 +76,7 @@ pub fn replay(
         let intact = |error: &dyn std::fmt::Display| damaged_after(machine.revision(), error);
         let record = match log.next_record() {
             Ok(Some(record)) => record,
+            // Damage right after the last wanted revision does not matter.
             Err(error) if last != Some(machine.revision()) => return Err(intact(&error)),
             _ => break,
         };

@@ -14,7 +14,8 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// Returns the committed state, and the most counted bytes that it had on the way.
+/// Loads the newest snapshot, and applies the committed entries after it. Returns the state, and
+/// the peak of its counted bytes during the replay.
 ///
 /// # Errors
 /// Of the kind `OutOfMemory` if the process would exceed its limit.
@@ -51,7 +52,8 @@ pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<(Machine, u64
     Ok((machine, peak_bytes))
 }
 
-/// Fails shortly before the limit. A state that grew within this limit stays far below that mark.
+/// Fails if the process is close to its memory limit. A state that grew under the same limit stays
+/// far below that. `data_bytes` estimates the size of all data, for the advice in the error.
 fn check_memory(data_bytes: impl FnOnce() -> u64) -> io::Result<()> {
     let Some(marks) = memory::watermarks() else { return Ok(()) };
     if memory::has_room_for(0) || memory::usage().used() <= marks.resident {

@@ -4,8 +4,9 @@
 //! the snapshot travels. If they were purged meanwhile, the member would need another snapshot.
 //! Under load it might never catch up.
 //!
-//! But no member may fill the leader's disk. openraft purges no entry that it is still sending, so
-//! a member behind a slow link loses its stream once the log is too long.
+//! But no member may fill the leader's disk, and openraft purges no entry that it is still sending.
+//! So once the log is too long or the disk too full, `service::maintenance` *forces* the purge: a
+//! member that lacks the purged entries loses its replication stream, and gets a snapshot instead.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +22,7 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::planted::{self, Bug};
 
-/// A receiver that acknowledges no entry for so long no longer delays a purge.
+/// A receiver that has acknowledged nothing for this time no longer delays a purge.
 const STALL: Duration = Duration::from_secs(10);
 
 /// The receiver of a snapshot.
@@ -38,10 +39,11 @@ struct Receiver {
 /// The members that delay a purge.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotTransfers {
-    /// Those that this leader has sent a snapshot, until they have caught up.
+    /// By Raft id, the members to which this leader has sent a snapshot, until they have caught up.
     receivers: Mutex<BTreeMap<u64, Receiver>>,
-    /// The index of the last purge that was requested, and of the last one that may not wait.
+    /// The highest index up to which a purge was requested.
     wanted: AtomicU64,
+    /// The index of the last forced purge.
     forced: watch::Sender<u64>,
 }
 
@@ -51,7 +53,7 @@ impl SnapshotTransfers {
         self.wanted.fetch_max(index, Relaxed);
     }
 
-    /// Records that this purge may not wait any longer.
+    /// Forces the last requested purge: it no longer waits for any member.
     pub(crate) fn force_purge(&self) {
         let wanted = self.wanted.load(Relaxed);
         self.forced.send_if_modified(|forced| std::mem::replace(forced, wanted) != wanted);
@@ -83,7 +85,7 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Whether entries after `index` are purged, although the disk had room for them.
+    /// Whether a purge of entries after `index` was requested without being forced.
     pub(crate) fn is_purged_early(&self, index: u64) -> bool {
         self.wanted.load(Relaxed) > index && *self.forced.borrow() <= index
     }

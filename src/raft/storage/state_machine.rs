@@ -1,5 +1,8 @@
 //! openraft's state machine on [`state::Machine`], and its snapshots.
 //!
+//! `SharedState` holds the machine for the whole node: reads lock it, and wait for an applied
+//! index. `Change` is a decoded log entry, which restarts, backups and the leader's tail apply too.
+//!
 //! # Flow
 //! openraft streams committed entries to [`StateMachine::apply`]. Each entry is applied under one
 //! short lock. Its outcomes go to the proposer, and tasks that wait for its index wake up.
@@ -79,7 +82,7 @@ pub struct SharedState {
     /// See [`Self::stamped_term`].
     stamped_term: AtomicU64,
     restore_peak_bytes: AtomicU64,
-    /// Each [`SnapshotBuilder`] has a clone.
+    /// Each [`SnapshotBuilder`] has a clone, so the reference count shows whether one is running.
     builders: Arc<()>,
     comparison: Comparison,
     digest_request: DigestRequest,
@@ -129,12 +132,12 @@ impl SharedState {
         self.freeing.free(garbage);
     }
 
-    /// The writes of this node.
+    /// The numbered writes of this node's clients that wait for their outcomes in the log.
     pub(crate) fn own_writes(&self) -> &Arc<OwnWrites> {
         &self.own_writes
     }
 
-    /// The writes that other shards have forwarded.
+    /// The outcomes of writes that other shards have forwarded, kept in case a reply is lost.
     pub fn kept_outcomes(&self) -> &KeptOutcomes {
         &self.kept_outcomes
     }
@@ -144,7 +147,7 @@ impl SharedState {
         &self.key_locks
     }
 
-    /// The fingerprints of this state, and the members that have others.
+    /// The recent hashes of this state, and the members whose states differ from it.
     pub(crate) fn comparison(&self) -> &Comparison {
         &self.comparison
     }
@@ -222,6 +225,7 @@ impl SharedState {
         self.released.subscribe()
     }
 
+    /// Adds `bytes` to the count of `Self::released`.
     fn release(&self, bytes: u64) {
         memory::note_released(bytes);
         self.released.send_if_modified(|released| {
@@ -230,6 +234,7 @@ impl SharedState {
         });
     }
 
+    /// Raises the applied index to `at`, and wakes the tasks that wait for it.
     fn publish(&self, at: &LogId) {
         self.applied.send_if_modified(|count| {
             let changed = *count <= at.index;
@@ -322,7 +327,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Replaces a state without keys.
+    /// Installs `machine` in place of the current state, which must be new or unloaded.
     fn replace(&self, machine: Machine) {
         let (last, clock) = (machine.last_applied(), machine.clock());
         self.shared.own_writes.replaced(last.map_or(0, |at| at.term));
@@ -349,10 +354,13 @@ impl StateMachine {
         Ok((change, bytes))
     }
 
+    /// Applies one entry under the lock, and then notifies everything that waits for it. `leads` is
+    /// true if this node has proposed the entry and waits for its outcomes.
     fn apply_one(&self, log_id: LogId, change: Change, leads: bool) -> Outcomes {
         let term = log_id.leader_id.term;
         let stamped_in = change.is_stamped().then_some(term);
         let commands = change.commands();
+        // Apply consumes the commands, so first note what the notifications below need of them.
         let own_writes = self.shared.own_writes.among(commands);
         let forwarded = Forwarded::among(commands);
         let to_keep = memory_to_keep(commands);
@@ -377,13 +385,14 @@ impl StateMachine {
         self.shared.free(garbage);
         self.shared.release(released);
         self.shared.publish(&log_id);
-        // Reads that wait for these two must then find the entry's index.
+        // After `publish`: a read that waits for the clock or for the stamped term must then find
+        // the entry's index as applied.
         self.snapshots.peers.clock().applied(clock, stamped_in);
         if let Some(term) = stamped_in {
             self.shared.stamped_term.store(term, Release);
         }
-        // Afterwards, because reads under a lease rely on the published index to have every write
-        // that was acknowledged.
+        // Clients get their outcomes after `publish` too, because reads under a lease rely on the
+        // published index to cover every acknowledged write.
         self.shared.own_writes.applied(term, own_writes, &outcomes);
         let at = state::LogPosition { term, index: log_id.index };
         let value_limit = || self.shared.read().value_limit();
@@ -393,7 +402,7 @@ impl StateMachine {
     }
 }
 
-/// The values of a state that no entry lowers.
+/// The values of a state that no entry may lower, for debug assertions.
 struct Progress {
     revision: u64,
     clock: UnixMillis,
@@ -416,8 +425,8 @@ impl Progress {
     }
 }
 
-/// The places of an entry's writes that were numbered for another term. Their nodes may have sent
-/// them again (`own_writes`).
+/// For debug assertions: the indexes of an entry's commands that were numbered for another term.
+/// Apply must reject them, because their nodes may have sent them again (`own_writes`).
 struct LateWrites(Vec<usize>);
 
 impl LateWrites {
@@ -505,7 +514,8 @@ impl Change {
         self.is_stamped().then(|| all.fold(0, usize::saturating_add))
     }
 
-    /// The memory that it needs if it was admitted under a higher limit than this node's.
+    /// The memory for applying the entry's commands that were admitted under a higher value limit
+    /// than this node's.
     pub(super) fn oversized_bytes(&self, machine: &Machine) -> u64 {
         machine.memory_beyond(oversized::own_limit(), self.commands())
     }
@@ -526,7 +536,8 @@ impl Change {
         Vec::new()
     }
 
-    /// Applies what keeps the revision at or below `last`. Returns whether anything was left out.
+    /// Applies the entry's first commands, as long as the revision stays at or below `last`.
+    /// Returns whether anything was left out.
     pub(super) fn apply_up_to(self, machine: &mut Machine, last: u64) -> bool {
         let ChangeKind::Commands(stamp, mut commands) = self.kind else {
             self.apply(machine);
@@ -552,7 +563,7 @@ pub(crate) fn apply_log(machine: Machine, log: &Log, to: u64) -> io::Result<Mach
     apply_log_with(machine, log, to, |_, _| Ok(()))
 }
 
-/// The same with a check before each entry.
+/// As `apply_log`, but calls `check` before each entry.
 pub(super) fn apply_log_with(
     mut machine: Machine,
     log: &Log,
@@ -762,12 +773,14 @@ pub(crate) struct SnapshotBuilder {
     _counted: Arc<()>,
 }
 
-/// Whether a snapshot must go on without a rest. The log keeps what arrives meanwhile, and the
-/// frozen state keeps what that replaces, so both may grow only by a small part of the snapshot.
+/// Whether the snapshot writer must stop throttling. `arrived_bytes` is the size of the entries
+/// applied since it began. The log keeps these entries, and the frozen state keeps the values that
+/// they replace, so both may grow only by a sixteenth of the snapshot.
 fn is_behind(written_bytes: u64, arrived_bytes: u64) -> bool {
     arrived_bytes > written_bytes / 16
 }
 
+/// Writes the frozen state to a new file, throttled unless `is_behind`.
 fn write_snapshot(
     dir: &SnapshotDir,
     hold: Hold,
@@ -789,7 +802,7 @@ fn write_snapshot(
         throttle.rest(|| is_behind(written, shared.applied_bytes.load(Relaxed) - before));
     };
     let sections = frozen.into_sections().inspect(|section| rest(section.len()));
-    // Writes need not wait for the last sync.
+    // Drops the hold after the last section, so that writes need not wait for the final sync.
     let mut hold = Some(hold);
     let sections = sections.chain(std::iter::from_fn(|| hold.take().and(None)));
     Ok((meta, write_sections(&dir.snapshots, head, sections)?))

@@ -1,9 +1,11 @@
-//! Who may do what: roles, and what proves them.
+//! Authentication and roles: maps a client's credentials to a role, and tells the role's
+//! permissions.
 //!
 //! # Purpose
-//! A request shows a token, the token gives a role, and the role has rights. `token` of the keys
-//! directory gives the role `data`, which may read and write everything. `admin-token` gives the
-//! role `admin`. A file can define more roles, for parts of the data:
+//! A client authenticates with a *proof*: a token, a name in its certificate, or the token of a
+//! Kubernetes service account. The proof gives a role, and the role has rights. The file `token` in
+//! the credentials directory gives the role `data`, which may read and write everything.
+//! `admin-token` gives the role `admin`. A file of roles can define more, for parts of the data:
 //!
 //! ```toml
 //! [roles.cart]
@@ -17,8 +19,9 @@
 //! # Invariants
 //! - Rights form a ladder: read, write, admin. Nearly every write returns something of what was
 //!   there, so a right to write includes the right to read.
-//! - A connection or stream keeps the number of the proof that it has shown, and no rights. So it
-//!   loses them together with the proof ([`RoleId`]), and ends then ([`CredentialLifetime`]).
+//! - A connection or stream keeps only the id of its proof ([`RoleId`]), and no copy of the rights.
+//!   So it loses the rights when the proof is revoked or expires, and ends then
+//!   ([`CredentialLifetime`]).
 //! - Nothing here is replicated: a node decides alone, also without a quorum.
 //!
 //! # Not here
@@ -57,13 +60,13 @@ use crate::{
 /// How often the file of roles is read.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The role of this node, and of all clients while the node has no keys.
+/// The role of this node, and of all clients while the node has no credentials.
 const ANYONE: &str = "anyone";
 /// The role with the rights of `token`.
 const DATA: &str = "data";
 /// The role with the rights of `admin-token`.
 const ADMIN: &str = "admin";
-/// The role of who shows no token.
+/// The role of unauthenticated clients, if the file of roles defines it.
 const ANONYMOUS: &str = "anonymous";
 /// No file may define these.
 const BUILT_IN: [&str; 3] = [ANYONE, DATA, ADMIN];
@@ -75,7 +78,7 @@ const MAX_CHECKED: usize = 10_000;
 /// still valid.
 pub type AccountCheck = Arc<dyn Fn(&[u8]) -> Option<(String, Duration)> + Send + Sync>;
 
-/// What a client has proved.
+/// The result of a client's authentication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Login {
     /// The role.
@@ -85,7 +88,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// Nobody that the node knows.
+    /// An unauthenticated client, without any permission.
     pub const STRANGER: Self = Self::new(RoleId::STRANGER);
 
     const fn new(role: RoleId) -> Self {
@@ -96,6 +99,7 @@ impl Login {
 /// The time for which a proof is good, for a connection or stream that must end with it.
 #[derive(Debug, Clone)]
 pub struct CredentialLifetime {
+    /// Cancelled when the proof is revoked.
     gone: CancellationToken,
     until: Option<Instant>,
 }
@@ -121,15 +125,16 @@ impl CredentialLifetime {
 /// The roles and tokens in use.
 pub struct Access {
     rules: RwLock<Arc<Rules>>,
-    /// The service accounts of tokens that were checked, and when these end.
+    /// A cache of verified service account tokens: by token hash, the account and the token's
+    /// expiry.
     checked: Mutex<HashMap<Hash, (String, Instant)>>,
-    /// What was last warned about.
+    /// The current warnings about the rules, so that each is logged only once.
     warned: Mutex<Vec<String>>,
     refusals: Refusals,
 }
 
 impl Access {
-    /// Anyone may do everything: the node has no keys.
+    /// Open access, for a node without credentials: anyone may do everything.
     pub fn open() -> Arc<Self> {
         Arc::new(Self {
             rules: RwLock::new(Arc::new(Rules::open())),
@@ -150,7 +155,7 @@ impl Access {
         self.change(|rules| rules.keys = Some(keys));
     }
 
-    /// Lets clients without a token do everything as before, while they get their tokens.
+    /// Lets clients without a token do everything, while a cluster migrates to credentials.
     pub fn stay_open(&self) {
         self.change(|rules| rules.stays_open = true);
     }
@@ -173,7 +178,7 @@ impl Access {
         Ok(())
     }
 
-    /// Reads the file again and again. A file that cannot be used changes nothing.
+    /// Reloads the file every `READ_INTERVAL`. An invalid file changes nothing.
     pub async fn follow(self: Arc<Self>, path: PathBuf) {
         let mut last = None;
         loop {
@@ -190,7 +195,7 @@ impl Access {
         }
     }
 
-    /// The role of who shows this token.
+    /// The role of a client with this token.
     ///
     /// # Errors
     /// `Unauthenticated` if the token is unknown, or missing and needed.
@@ -198,6 +203,7 @@ impl Access {
         self.prove(token).map(|login| login.role)
     }
 
+    /// Authenticates a token. A node without credentials ignores the token.
     fn prove(&self, token: Option<&[u8]>) -> Result<Login> {
         let rules = self.current();
         let unauthenticated = |why: &str| Err(Error::Unauthenticated(why.to_owned()));
@@ -245,10 +251,12 @@ impl Access {
     /// Accepts the tokens of service accounts that pass this check.
     pub fn set_accounts(&self, check: AccountCheck) {
         self.change(|rules| rules.accounts = Some(check));
-        // The keys may have changed.
+        // The signing keys may have changed.
         self.checked.lock().clear();
     }
 
+    /// The login for a service account's token; `None` if it is invalid, or its account has no
+    /// role.
     fn of_service_account(&self, rules: &Rules, token: &[u8], hash: Hash) -> Option<Login> {
         let check = rules.accounts.as_ref()?;
         let checked = || self.checked.lock();
@@ -274,7 +282,7 @@ impl Access {
         Some(Login { role, until: Some(until) })
     }
 
-    /// Whether a client must show a token, because the node has keys.
+    /// Whether clients must authenticate, because the node has credentials.
     pub fn needs_token(&self) -> bool {
         self.current().is_closed()
     }
@@ -284,8 +292,8 @@ impl Access {
         (!self.needs_token()).then_some(ANYONE)
     }
 
-    /// What a client has proved that shows no token on a connection: the role of its certificate,
-    /// or that of anyone.
+    /// Authenticates a connection without a token: by its certificate, or else as an anonymous
+    /// client.
     ///
     /// # Errors
     /// As [`Self::identify`].
@@ -296,7 +304,7 @@ impl Access {
         }
     }
 
-    /// What a node of another shard has proved on a connection: all, like this node.
+    /// Authenticates a node of another shard, which gets all permissions, like this node.
     ///
     /// # Errors
     /// `Unauthenticated` without the certificate of a node, unless anyone may do everything.
@@ -331,8 +339,8 @@ impl Access {
         names.iter().find_map(|name| rules.find(&Proof::Certificate(name.clone())))
     }
 
-    /// What a client has proved that shows this token on a connection. Without a token, its
-    /// certificate counts. Counts and logs a refusal.
+    /// Authenticates a client by its token, or without a token by its certificate. Counts and logs
+    /// a refusal.
     ///
     /// # Errors
     /// As [`Self::identify`], and if an administrator's token came over a network in plain text.
@@ -408,7 +416,7 @@ impl Access {
         self.with(role, |role| *role.rights == Rights::Admin)
     }
 
-    /// The name of a role, for messages. Empty for a stranger.
+    /// The name of a role, for messages. Empty for an unauthenticated client.
     pub fn name(&self, role: RoleId) -> String {
         self.current().role(role).map(|role| role.name.clone()).unwrap_or_default()
     }
@@ -433,7 +441,8 @@ impl Access {
         self.current().file.rights.keys().cloned().collect()
     }
 
-    /// The roles of the file that name any of these keyspaces for writing, each with those.
+    /// The roles of the file with a write grant that names any of `keyspaces`, each with the
+    /// keyspaces that it names.
     pub fn writers_of(&self, keyspaces: &[String]) -> Vec<(String, Vec<String>)> {
         let rules = self.current();
         let writers = rules.file.rights.iter().filter_map(|(role, rights)| {
@@ -448,8 +457,9 @@ impl Access {
         writers.collect()
     }
 
-    /// The roles of the file whose code this role can run without giving them anything: the role
-    /// itself, and then those that may write all that it may use, or have the same rights.
+    /// The roles of the file whose stored code `role` can run without a privilege escalation: first
+    /// `role` itself, and then the roles that may write every key that `role` may use, or have the
+    /// same rights.
     pub fn trusted_by(&self, role: RoleId) -> Vec<String> {
         let rules = self.current();
         let Some(role) = rules.role(role) else { return Vec::new() };
@@ -481,7 +491,7 @@ impl Access {
         })
     }
 
-    /// Whether the role has a right like this. An administrator has all.
+    /// Whether any grant of the role satisfies `wanted`. Always true for an administrator.
     fn has(&self, role: RoleId, wanted: impl Fn(&Grant) -> bool) -> bool {
         self.with(role, |role| match &*role.rights {
             Rights::Admin => true,
@@ -489,7 +499,7 @@ impl Access {
         })
     }
 
-    /// False if the proof of the role is gone.
+    /// Applies `check` to the role. False if its proof was revoked.
     fn with(&self, role: RoleId, check: impl FnOnce(&Role) -> bool) -> bool {
         self.current().role(role).is_some_and(check)
     }
@@ -498,6 +508,8 @@ impl Access {
         Arc::clone(&self.rules.read())
     }
 
+    /// Changes the rules. Then ends the connections whose proofs were revoked, and logs new
+    /// warnings.
     fn change(&self, change: impl FnOnce(&mut Rules)) {
         let (gone, warnings) = {
             let mut rules = self.rules.write();

@@ -59,15 +59,16 @@ pub struct Refusal {
     pub why: Denial,
 }
 
-/// The refusals that were logged lately, and how many followed each.
+/// For each kind of refusal: when one was last logged, and how many have followed since.
 #[derive(Default)]
 pub(crate) struct Refusals(Mutex<HashMap<RefusalKind, (Instant, u64)>>);
 
+/// The role, the method, and the label of the reason.
 type RefusalKind = (RoleId, &'static str, &'static str);
 
 impl Refusals {
-    /// Logs a refusal: at once, and then a count every ten seconds. `name` returns that of the
-    /// role.
+    /// Logs a refusal, unless one of its kind was logged within `QUIET`. The line has the count of
+    /// the refusals that were left out. `name` returns the role's name.
     pub(crate) fn log(&self, refusal: Refusal, name: impl FnOnce() -> String) {
         let Refusal { role, what, from, why } = refusal;
         let Some(further) = self.count((role, what, why.label()), Instant::now()) else { return };

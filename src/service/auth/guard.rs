@@ -1,4 +1,4 @@
-//! The door to the cache: checks each command and query against the rights of its role.
+//! Authorization: checks each command and query against the rights of the caller's role.
 //!
 //! # Purpose
 //! Protocols reach the cache only through [`Guard`]. It checks the very command that goes on, not a
@@ -10,7 +10,7 @@
 //! - A role learns nothing of what is outside its rights, not even that a keyspace exists.
 //! - A range wider than the rights is refused, never cut.
 //! - Each refusal is counted and logged here, whichever protocol it came from.
-//! - No caller can fill a table that all clients share (`tables`).
+//! - No caller can use up the sessions or the leases, which all clients share (`tables`).
 //!
 //! # Not here
 //! Commands that other nodes forward were checked where they came in. The leader checks the keys of
@@ -43,7 +43,7 @@ pub struct Guard {
     cache: Arc<dyn Cache>,
     access: Arc<Access>,
     metrics: Arc<Metrics>,
-    /// The names of the keyspaces that callers have asked for. A number never gets another name.
+    /// By id, the names of the keyspaces that callers have resolved. An id never gets another name.
     names: RwLock<FxHashMap<u32, Arc<str>>>,
     tables: Tables,
 }
@@ -64,7 +64,7 @@ impl Guard {
         right: Right,
     ) -> Result<()> {
         let names = self.names.read();
-        // A number without a name was not found by name. No keyspace has it.
+        // An id that no caller has resolved gets the empty name, which no keyspace has.
         let name = names.get(&keyspace).map_or("", |name| &**name);
         if self.access.allows(ctx.role, name, extents, right) {
             return Ok(());
@@ -76,7 +76,8 @@ impl Guard {
     /// Checks all that a command touches.
     fn check_command(&self, command: &Command, ctx: Ctx) -> Result<()> {
         let mut checked = Ok(());
-        // It can only get the outcome that its session has kept, as any other write could.
+        // A session's write without a keyspace changes nothing. It only fetches the outcome that
+        // the session has kept, so any role that may write can send it.
         let only_asks = command.keyspace == NO_KEYSPACE && command.session.is_some();
         command.operation.touches(&mut |touched| {
             if checked.is_ok() {
@@ -110,7 +111,7 @@ impl Guard {
             Query::Claim { keyspace, name, .. } => {
                 self.check(ctx, *keyspace, [Extent::key(name)], Right::Read)
             }
-            // Asked for again with each part, so a watch ends if the role changes.
+            // A watch repeats this query for each page, so it ends if the role loses its rights.
             Query::Changes { ranges, .. } => ranges.iter().try_for_each(|range| {
                 self.check(ctx, range.keyspace, [range.extent()], Right::Read)
             }),

@@ -1,13 +1,19 @@
-//! What each caller holds of a table that all clients share, so that none can fill it.
+//! Per-client quotas of sessions and of leases, so that no client can use up all of them.
 //!
-//! The replicated state limits sessions and claims for all clients together, and knows no callers.
-//! So each node counts what its own callers have opened. A caller is a role at an address. It may
-//! hold as much as it leaves for all others. So a caller that tries three nodes one after another
-//! still leaves an eighth.
+//! The replicated state has a *table* of sessions and one of leases (locks and fill leases). It
+//! limits each for all clients together, and does not know who holds what. So each node counts what
+//! its own clients have opened, in one `Quota` for each table.
+//!
+//! A *part* is one session or lease, with the amount that it takes of its table. Its *owner* is the
+//! client: a role at an address. An owner may hold as much as it leaves free for all others. So an
+//! owner that tries three nodes one after another still leaves an eighth.
+//!
+//! A part can expire, or end through another node. A *sweep* compares the parts with the state, and
+//! removes those that have ended.
 //!
 //! # Invariants
 //! - `sums` has the sum of the parts of each owner, and no zeros.
-//! - A part that has ended elsewhere may still count, until the next look at the state.
+//! - A part that has ended elsewhere may still count, until the next sweep.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -16,11 +22,11 @@ use tokio::time::Instant;
 
 use crate::context::Owner;
 
-/// The least time between two looks at all parts, because each takes time.
+/// The least time between two sweeps, because each one lists the whole table.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// With more parts than this, it is time to look which have ended, although no owner has many.
+/// From this many parts on, even an owner with few parts takes the slow path, which sweeps.
 const MANY: usize = 4096;
-/// A part is in this node's state by then, or has ended.
+/// A sweep keeps younger parts, because this node may not have applied their writes yet.
 const ARRIVAL: Duration = Duration::from_secs(10);
 
 /// How full the table is.
@@ -30,17 +36,19 @@ pub(crate) struct Level {
     pub(crate) limit: u64,
 }
 
+/// One session or lease.
 struct Share {
     owner: Owner,
+    /// 1 for a session, and the bytes for a lease.
     amount: u64,
     since: Instant,
-    /// Set for a part in the state of another shard: it counts until then, unless it ends here.
+    /// The expiry of a part on another shard, which a sweep cannot find in this node's state.
     until: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Held {
-    /// By a number that each part has for itself.
+    /// By session id or lease token. A lease has a provisional number until it gets its token.
     parts: HashMap<u64, Share>,
     sums: HashMap<Owner, u64>,
     looked: Option<Instant>,
@@ -75,8 +83,9 @@ impl Held {
 }
 
 impl Quota {
-    /// Counts another part for its owner, if the owner then holds at most `few`. That needs no look
-    /// at the state.
+    /// The fast path, which needs no read of the state: adds a part if its owner then holds at most
+    /// `unchecked_amount`. Returns false otherwise, or if there are `MAX_UNCHECKED_PARTS` already.
+    /// The caller must then use `take`.
     pub(crate) fn take_few(&self, owner: Owner, number: u64, amount: u64, few: u64) -> bool {
         let mut held = self.0.lock();
         let fits = held.sum_with(owner, amount) <= few && held.parts.len() < MANY;
@@ -86,7 +95,7 @@ impl Quota {
         fits
     }
 
-    /// Counts another part for its owner. Returns false if that exceeds the owner's share.
+    /// Adds a part. Returns false instead if its owner would hold more than stays free.
     pub(crate) fn take(&self, owner: Owner, number: u64, amount: u64, level: Level) -> bool {
         let mut held = self.0.lock();
         let own = held.sum_with(owner, amount);
@@ -99,7 +108,7 @@ impl Quota {
         fits
     }
 
-    /// The part gets another number.
+    /// Gives a part another number: a lease gets its token.
     pub(crate) fn renumber(&self, from: u64, to: u64) {
         let mut held = self.0.lock();
         if let Some(part) = held.remove(from) {
@@ -107,19 +116,19 @@ impl Quota {
         }
     }
 
-    /// The part is on another shard, and ends there after this time.
+    /// Records that a part is on another shard, and expires there after `time`.
     pub(crate) fn count_for(&self, number: u64, time: Duration) {
         if let Some(part) = self.0.lock().parts.get_mut(&number) {
             part.until = Instant::now().checked_add(time);
         }
     }
 
-    /// The part has ended.
+    /// Removes a part that has ended.
     pub(crate) fn release(&self, number: u64) {
         self.0.lock().remove(number);
     }
 
-    /// Whether it is time to look which parts have ended.
+    /// Whether a sweep is due. If so, records it as begun, and the caller should call `retain`.
     pub(crate) fn may_look(&self) -> bool {
         let (mut held, now) = (self.0.lock(), Instant::now());
         let may = held.looked.is_none_or(|at| now.duration_since(at) >= CHECK_INTERVAL);
@@ -129,7 +138,7 @@ impl Quota {
         may
     }
 
-    /// Removes the parts that the state does not have any more.
+    /// Sweeps: removes the parts that have ended. `is_open` tells whether the state has a number.
     pub(crate) fn retain(&self, is_open: impl Fn(u64) -> bool) {
         let mut held = self.0.lock();
         let ended = |(number, part): (&u64, &Share)| {

@@ -1,5 +1,8 @@
-//! The tables that all clients share: sessions, and claims to locks and keys. No caller can fill
-//! one ([`Quota`]).
+//! Applies the per-client quotas ([`Quota`]) to writes that open or end a session or a lease.
+//!
+//! The replicated state has one *table* of sessions, and one of *claims*: the leases of locks and
+//! of missing keys that are being filled. All clients share them. `Tables::enter` counts what a
+//! write will open before it is sent, and `Effect::settle` corrects the count by its outcome.
 
 use std::{
     collections::HashSet,
@@ -22,24 +25,27 @@ use crate::{
     state::{Applied, Command, LimitsInfo, MAX_SESSIONS, Operation, Outcome, TableChange},
 };
 
-/// What the callers of this node hold.
+/// The sessions and claims that this node's clients hold.
 pub(crate) struct Tables {
-    /// By the ids of the sessions.
+    /// Counts sessions, by their ids.
     sessions: Table,
-    /// Bytes, by the tokens of the claims.
+    /// Counts the bytes of claims, by their tokens.
     claims: Table,
-    /// The number of the next claim that has no token yet.
+    /// The provisional number for the next claim, which has no token until it is applied.
     next_claim: AtomicU64,
 }
 
+/// The quota of one table, with its settings.
 struct Table {
     shares: Quota,
-    /// Each caller may hold so much without a look at the state.
+    /// The amount that each client may hold without a check of the table's usage.
     few: u64,
+    /// The label under which the metrics count a refusal.
     limit: Limit,
     kind: TableKind,
+    /// Picks the table's usage from the limits of the state.
     level: fn(&LimitsInfo) -> Level,
-    /// What the table has, and how to get room.
+    /// For the error message: what the table holds, and how to free some.
     what: &'static str,
 }
 
@@ -59,8 +65,9 @@ struct Opening {
 /// What an operation does to a table.
 pub(crate) enum Effect<'a> {
     None,
-    /// It opens something with this number, which already counts.
+    /// The operation opens the session or claim with this number, which is already counted.
     Opens(&'a Quota, u64),
+    /// The operation ends the session or claim with this number.
     Ends(&'a Quota, u64),
 }
 
@@ -86,7 +93,7 @@ impl Default for Tables {
                 },
                 what: "locks and fill leases; release some",
             },
-            // Tokens are revisions, which never get there.
+            // Tokens are revisions, which never reach this value, so the numbers do not collide.
             next_claim: AtomicU64::new(1 << 63),
         }
     }
@@ -115,7 +122,8 @@ impl Tables {
             TableChange::EndsClaim(token) => {
                 return Ok(Effect::Ends(&self.claims.shares, token));
             }
-            // Caps limit what other operations write, or only administrators may send them.
+            // Max memory limits what other operations write, or only administrators may send them.
+            // The renewal of a claim on another shard only moves its expiry.
             TableChange::None => {
                 if let Operation::KeepLock { token, ttl_ms, .. }
                 | Operation::KeepFill { token, ttl_ms: Some(ttl_ms), .. } = operation
@@ -127,7 +135,7 @@ impl Tables {
             }
         };
         let Some(owner) = Owner::of(ctx) else { return Ok(Effect::None) };
-        // Boxed, because most writes do not need its room.
+        // Boxed, so that this large future does not enlarge that of every write.
         table
             .take(owner, Opening { number, amount }, *keyspace, ctx, cache, metrics)
             .boxed()
@@ -147,6 +155,8 @@ impl Tables {
 }
 
 impl Table {
+    /// Counts a new session or claim for its owner. Beyond a small amount, first removes those that
+    /// have ended, and checks the table's usage.
     async fn take(
         &self,
         owner: Owner,
@@ -203,7 +213,8 @@ impl TableKind {
 }
 
 impl Effect<'_> {
-    /// Counts what the operation has done.
+    /// Corrects the count by the result of the write. After an unknown outcome, the session or
+    /// claim keeps counting.
     pub(crate) fn settle(self, written: &Result<Applied>) {
         let outcome = written.as_ref().map(|applied| &applied.outcome);
         match (self, outcome) {

@@ -1,4 +1,7 @@
-//! Warns of roles whose databases look separate, and share the max memory of "default".
+//! Warns if roles write to different numbered databases, as if these isolated tenants.
+//!
+//! The numbered databases share one max memory with "default", so each of these roles can evict the
+//! keys of the others.
 
 use std::sync::Arc;
 
@@ -21,7 +24,8 @@ pub async fn warn_of_shared_databases(router: Arc<Router>, access: Arc<Access>) 
     }
 }
 
-/// Names the roles that share that memory with a role that writes only to other databases.
+/// The warning, if any. It names each role that writes to databases of the shared group, while
+/// another role writes only to other databases of that group.
 fn shared_databases(router: &Router, access: &Access) -> Option<String> {
     let numbered = router.implicit_databases().into_iter().map(|number| number.to_string());
     let sharing: Vec<_> = numbered.chain([DEFAULT_KEYSPACE_NAME.to_owned()]).collect();

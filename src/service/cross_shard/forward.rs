@@ -46,8 +46,12 @@ impl Frontend {
         }
     }
 
-    /// Has a proxy session at the owner run a command of a Redis client. `None` if the keyspace has
-    /// come to this shard. If `work` must wait for the memory of the reply, nothing was applied.
+    /// Runs a Redis client's command in a proxy session on the shard that owns its keyspace. `None`
+    /// if the keyspace has moved to this shard.
+    ///
+    /// The call offers the memory that `work` has for the reply. If the reply needs more, the owner
+    /// applies nothing and returns the size. The call is then repeated with a larger offer, or
+    /// fails if `work` must wait for that memory.
     ///
     /// # Errors
     /// As [`Self::forward`].

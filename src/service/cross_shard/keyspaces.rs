@@ -73,6 +73,8 @@ impl Frontend {
     /// As [`Self::change_keyspace`].
     pub async fn set_keyspace(&self, change: Write, ctx: Ctx) -> Result<Applied> {
         let begun = Instant::now();
+        // The router and the keyspace's id, if the keyspace is spread. "default" has id 0, and
+        // `other` gives no name for it.
         let spread = |router: &Arc<Router>| {
             let id = router.with_table(|table| {
                 let name = change.keyspace.other();
@@ -83,6 +85,7 @@ impl Frontend {
         let Some((router, id)) = self.sharded().and_then(spread) else {
             return self.change_keyspace(change, ctx).await;
         };
+        // The other owners only learn of a new max memory and cannot refuse it, so check it first.
         if let (1.., &Operation::SetKeyspace { cap: Some(cap), evict, .. }) =
             (id, &change.operation)
         {

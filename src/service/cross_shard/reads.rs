@@ -1,4 +1,8 @@
-//! Reads of keyspaces that are on other shards: both ends of each call.
+//! Reads of keyspaces on other shards: how the client's node encodes and sends each call, and how
+//! the owner decodes it and encodes the reply.
+//!
+//! There are three calls: `Read` for values and elements, `Heads` for the *head* of a key (its
+//! metadata without the value), and `Claim` for the holder of a lock or a fill lease.
 //!
 //! In a call, an empty item of `reads` stands before and after the keys of an [`AtomicRead`] that
 //! has several. Nodes of release 0.4 and earlier cannot decode that item, and refuse the call.
@@ -35,6 +39,7 @@ use crate::{
 
 /// The answer to a read of keys, from whichever shard has them.
 pub(crate) enum ReadAnywhere {
+    /// From this shard: the keyspace's id, and the answer.
     Here((u32, TypedAnswer<Values>)),
     Elsewhere(BatchResult),
 }
@@ -46,6 +51,7 @@ pub(crate) struct ValueAllowance<'a> {
     pub(crate) overflow: Overflow,
 }
 
+/// Encodes reads as a call. `parts` names, by index, the items that want less than the whole value.
 fn read_request(
     keyspace: &KeyspaceName,
     consistency: Consistency,
@@ -82,7 +88,7 @@ fn heads_request(keyspace: &KeyspaceName, consistency: Consistency, keys: &[Byte
     Request::Heads(pb::Read { reads: reads.collect(), ..read_request(keyspace, consistency, &[]) })
 }
 
-/// The reads of a call.
+/// Decodes the reads of a call. The reverse of `read_request`.
 pub(crate) fn group_of(read: pb::Read) -> Result<RequestBatch> {
     let mut parts = vec![ValuePart::Whole; read.reads.len()];
     for pb::ValuePart { read, start, end } in read.parts {
@@ -110,7 +116,7 @@ pub(crate) fn group_of(read: pb::Read) -> Result<RequestBatch> {
     Ok(RequestBatch { keyspace: read.keyspace.try_into()?, operations })
 }
 
-/// The answer to these reads.
+/// Encodes the results of a call. `value_bytes` is the rest of the caller's allowance.
 pub(crate) fn read_answer(done: BatchResult, value_bytes: usize) -> Bytes {
     let ttl_clock = done.results.first().map_or(done.clock, |first| first.ttl_clock);
     let result = |one: Completed| reply(0, one.outcome.map(encode_outcome));
@@ -148,7 +154,7 @@ fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
 }
 
 impl Frontend {
-    /// Reads keys on another shard; `None` if the keyspace has come to this one. There are no
+    /// Reads keys on another shard; `None` if the keyspace has moved to this one. There are no
     /// results if `work` must wait for the memory that they need.
     pub(crate) async fn read_elsewhere(
         &self,
@@ -162,7 +168,8 @@ impl Frontend {
         let begun = Instant::now();
         let allowance = ValueAllowance { value_bytes, overflow };
         match self.call_read(shard, of, reads, allowance, work, ctx).await {
-            // A read has this error only if a message cannot be decoded.
+            // A read has this error only if a message cannot be decoded. With an atomic read of
+            // several keys, that means a node of release 0.4 or earlier.
             Err(Error::OutcomeUnknown(_)) if reads.iter().any(|read| read.keys().len() > 1) => {
                 let (allowance, ctx) =
                     (ValueAllowance { value_bytes, overflow }, ctx.remaining(begun));
@@ -172,8 +179,9 @@ impl Frontend {
         }
     }
 
-    /// Asks for single keys until the first read is complete. Such a node may defer any key, so a
-    /// large read is no more atomic than in that release.
+    /// The fallback for a node of release 0.4: asks for the keys as single reads, until the first
+    /// atomic read is complete. Such a node may defer any key, so a large read is no more atomic
+    /// than in that release.
     async fn read_from_release_0_4(
         &self,
         shard: u32,
@@ -217,6 +225,8 @@ impl Frontend {
         Ok(Some(done))
     }
 
+    /// Sends the reads, and offers the memory that `work` has for the reply. If the owner replies
+    /// only with `needed_bytes`, gets that memory and sends the reads again.
     async fn call_read(
         &self,
         shard: u32,
@@ -255,7 +265,8 @@ impl Frontend {
         }
     }
 
-    /// What keys have, on whichever shard. Only collections have a value: their summary.
+    /// The heads of keys, from whichever shard has them: their metadata without the values. A
+    /// collection keeps its summary as its value.
     ///
     /// # Errors
     /// As [`Frontend::read`].
@@ -282,7 +293,7 @@ impl Frontend {
         Ok(all)
     }
 
-    /// Answers the same for another node.
+    /// Answers the call `Heads` of another shard.
     pub(crate) async fn answer_heads(&self, read: pb::Read, ctx: Ctx) -> Result<Bytes> {
         let RequestBatch { keyspace, operations: Operations::Reads { consistency, reads, .. } } =
             group_of(read)?
@@ -296,14 +307,14 @@ impl Frontend {
         Ok(encode(&pb::ReadAnswer { results: results.collect(), ..Default::default() }))
     }
 
-    /// Answers who has a claim, for another node.
+    /// Answers the call `Claim` of another shard: who holds a lock or a fill lease.
     pub(crate) async fn answer_claim(&self, read: pb::ReadClaim, ctx: Ctx) -> Result<Bytes> {
         let pb::ReadClaim { keyspace, freshness, is_lock, name } = read;
         let kind = if is_lock { LeaseKind::Lock } else { LeaseKind::Fill };
         let query = GetLease { keyspace, kind, name };
         let TypedAnswer { revision, clock, found: (claim, value) } =
             self.query_with(query, consistency_of(freshness), ctx).await?;
-        // Who waits for a lock has no use for a value with its name.
+        // A client that waits for a lock does not need the value of a key with the same name.
         let outcome = Outcome::Got(value.filter(|_| !is_lock));
         Ok(encode(&pb::ClaimAnswer {
             value: encode_applied(&Applied { revision, clock, outcome }),

@@ -1,8 +1,10 @@
 //! Splits work in a spread keyspace by shard.
 //!
-//! A shard serves all partitions of a request, or refuses it whole. After the refusal `Apart`, the
-//! piece is split again, and the partition that was named goes alone: it may be frozen, and must
-//! not delay the others. So the work ends even with an outdated map, and does no partition twice.
+//! A *piece* is a set of partitions that one shard owns, according to this node's partition map. A
+//! shard serves all partitions of a request, or refuses the whole request with `Apart`, which names
+//! a partition that it does not serve. The piece is then split again, and the named partition
+//! becomes a piece of its own: it may be frozen, and must not delay the others. So the work ends
+//! even with an outdated map, and visits no partition twice.
 
 use std::{collections::VecDeque, ops::ControlFlow, sync::Arc};
 
@@ -14,7 +16,7 @@ use crate::{
     state::{PartitionMap, PartitionSet},
 };
 
-/// The pieces of some work that have not begun. That of this shard comes first.
+/// The pieces that are still to be worked on. The piece of this shard comes first.
 pub(crate) struct PendingPartitions(VecDeque<PartitionSet>);
 
 impl PendingPartitions {
@@ -26,7 +28,8 @@ impl PendingPartitions {
         Self(all.filter(|piece| !piece.is_empty()).collect())
     }
 
-    /// Takes a piece back in smaller ones, if that helps against its error. They come next.
+    /// If `error` is `Apart`, splits the piece, queues the smaller pieces at the front, and returns
+    /// true. False for any other error, or a piece of one partition.
     pub(crate) fn split_again(
         &mut self,
         piece: PartitionSet,
@@ -72,7 +75,7 @@ impl Frontend {
         router.partition_map(router.id_of(keyspace)?)
     }
 
-    /// Those of some partitions that have the same owner as `partition`, which is one of them.
+    /// The subset of `partitions` that has the same owner as `partition`, which is one of them.
     pub(crate) fn piece_with(
         &self,
         keyspace: &KeyspaceName,

@@ -1,11 +1,15 @@
 //! Which watches a keyspace needs with several shards, and where they must begin to miss nothing.
 //!
-//! A node may learn of a keyspace long after its first changes: it lags, has lost its data, or does
-//! not hear a shard. A shard's revision is therefore used only together with the keyspaces that
-//! it knew then.
+//! With several shards, keyspace notifications need one watch for each keyspace. A node may learn
+//! of a keyspace long after its first changes: the node lags, has lost its data, or does not hear
+//! from a shard.
+//!
+//! A *listing* is a shard's revision together with the keyspaces that the shard knew then. A *look*
+//! reads the latest listing of each shard. A keyspace that is new in a look was created after its
+//! shard's listing of the previous look, so its watch starts at the position of that listing.
 //!
 //! # Invariants
-//! - No change that follows the first look is before the start of its keyspace.
+//! - Every change after the first look follows the start position of its keyspace.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +21,8 @@ impl Frontend {
         !self.is_sharded()
     }
 
-    /// Whether the changes within a keyspace have no common order, so that it takes
-    /// [followers](crate::service::PartitionFollower) instead of one watch.
+    /// Whether the changes within a keyspace have no common order, so that it needs a
+    /// `PartitionWatcher` instead of one watch.
     pub fn needs_partition_followers(&self, keyspace: u32) -> bool {
         self.sharded().is_some_and(|router| router.partition_map(keyspace).is_some())
     }
@@ -30,17 +34,18 @@ impl Frontend {
     }
 }
 
+/// The position at which the watch of each keyspace must start.
 #[derive(Default)]
 pub(crate) struct WatchStarts {
-    /// The keyspaces of the last look. `None` if the start is unknown or used.
+    /// The start of each keyspace of the last look. `None` if it is unknown, or was taken.
     by_keyspace: BTreeMap<u32, Option<Position>>,
-    /// By shard, the position of its listing at that look.
+    /// By shard, the position of its listing at the last look. `None` before the first look.
     looked_at: Option<BTreeMap<u32, Position>>,
 }
 
 impl WatchStarts {
-    /// Takes over from one watch of these keyspaces, which has reached `position`. The only shard
-    /// had no others at `looked_at`.
+    /// Takes over from the common watch of a single shard, which has followed `keyspaces` up to
+    /// `position`. At `looked_at`, the shard had no other keyspaces.
     pub(crate) fn after_common_watch(
         frontend: &Frontend,
         looked_at: Position,
@@ -56,7 +61,7 @@ impl WatchStarts {
         self.looked_at.is_none()
     }
 
-    /// Notes the starts of the keyspaces that are new in any listing.
+    /// Reads the latest listings, and records the starts of the keyspaces that are new in any.
     pub(crate) fn look(&mut self, frontend: &Frontend) {
         let Some(router) = frontend.cache.router() else { return };
         let (mut all, mut positions) = (BTreeMap::new(), BTreeMap::new());
@@ -78,11 +83,12 @@ impl WatchStarts {
         (self.by_keyspace, self.looked_at) = (all, Some(positions));
     }
 
+    /// The start of a keyspace's watch, if it is known.
     pub(crate) fn get(&self, id: u32) -> Option<Position> {
         *self.by_keyspace.get(&id)?
     }
 
-    /// The same for the last time. A second watch would repeat changes.
+    /// Returns the start and forgets it, because a second watch from there would repeat changes.
     pub(crate) fn take(&mut self, id: u32) -> Option<Position> {
         self.by_keyspace.get_mut(&id)?.take()
     }

@@ -28,8 +28,8 @@ const ROUND: Duration = Duration::from_secs(1);
 const REPEAT: Duration = Duration::from_secs(60);
 /// How long a keyspace must not evict before its next eviction counts as a new start.
 const EVICTION_PAUSE: Duration = Duration::from_secs(600);
-/// A member that does not answer for this long is recorded as silent, at least. On a busy machine,
-/// shorter pauses are common.
+/// The least time without a reply before a member is recorded as silent. On a busy host, shorter
+/// pauses are common.
 const SILENCE: Duration = Duration::from_secs(5);
 /// The wall clock was set if it moved this far against the monotonic clock in a round, in
 /// milliseconds.
@@ -82,7 +82,8 @@ struct Watched {
 }
 
 impl Watched {
-    /// Moves to the new state, and returns the events to record.
+    /// Moves to the new state, and returns the events to record. `transfer` is the last leader
+    /// transfer, and `silent` how long this node has not heard from a leader.
     fn change(
         &mut self,
         now: Leadership,
@@ -162,12 +163,15 @@ fn members(before: &Leadership, now: &Leadership) -> Vec<Kind> {
     kinds
 }
 
+/// Compares counters and states with those of the last round, and records what has changed: silent
+/// members, slow syncs, refusals, full and hung disks, differing states, evictions and clocks.
 async fn watch_numbers(node: &Node, history: &History, metrics: &Metrics) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let clock = history.clock();
     let mut syncs = Repeated::default();
     let mut longest_ms = 0;
+    // By limit: the total of its refusals in the last round, and the rate limit of its event.
     let mut refusals: BTreeMap<&'static str, (u64, Repeated)> = metrics
         .refusals()
         .map(|(limit, count)| (limit.label(), (count, Repeated::default())))
@@ -214,7 +218,7 @@ async fn watch_numbers(node: &Node, history: &History, metrics: &Metrics) {
             }
         }
         let hung_now: BTreeSet<_> = node.hung_disks().values().cloned().collect();
-        // The next leader records the rest.
+        // Only the leader knows the hung disks. After a leader change, its successor records them.
         if node.is_leader() {
             for member in hung_now.difference(&hung_disks).cloned() {
                 history.record(Kind::DiskHung { member });
@@ -351,6 +355,7 @@ impl Silences {
 struct WallClock {
     /// The wall clock at the time when the monotonic clock was 0.
     offset_ms: i64,
+    /// Whether the wall clock differed from the cluster's clock in the last round.
     differs: bool,
 }
 

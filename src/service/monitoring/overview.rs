@@ -1,8 +1,8 @@
-//! The figures and events of all members in the last hour, for the status page.
+//! The statistics (`Figures`) and events of all members in the last hour, for the status page.
 //!
 //! # Flow
-//! A page asks one node, and that node asks the others. It keeps the answers, and asks only for
-//! what it does not have yet.
+//! A browser with the status page polls one node, and that node asks the other members. It caches
+//! their replies, and asks only for newer samples and events.
 //!
 //! # Invariants
 //! - However many pages are open, the members are asked at most once in [`PAUSE`].
@@ -28,7 +28,7 @@ use crate::{
 
 /// The least time between two rounds of questions to the members.
 const PAUSE: Duration = Duration::from_secs(1);
-/// If the last round was longer ago, nobody knows when a member has stopped answering.
+/// After a longer gap between two rounds, this node cannot tell when a member became unreachable.
 const GAP: Duration = Duration::from_secs(15);
 /// The most events that are kept: the latest.
 const MAX_EVENTS: usize = 256;
@@ -44,7 +44,8 @@ pub struct MemberFigures {
     pub voter: bool,
     /// Why it does not answer, if it does not.
     pub silent: Option<String>,
-    /// When this node first got no answer from it, if a page was open at that time.
+    /// When this node first got no reply from the member, in Unix milliseconds. `None` if the
+    /// status page was not open at that time.
     pub stopped_ms: Option<u64>,
     /// Its figures, or its last ones.
     pub figures: Figures,
@@ -66,7 +67,7 @@ pub struct Overview {
     events: Mutex<Asked<History>>,
 }
 
-/// Answers, and when they were asked for.
+/// The cached replies of the members, and the time of the last round.
 #[derive(Default)]
 struct Asked<T> {
     at: Option<Instant>,
@@ -118,6 +119,8 @@ impl Overview {
         known.answers.iter().map(|member| member.since(after_ms)).collect()
     }
 
+    /// Fetches a member's new samples, and appends them to those in `last`. `now` is `None` if the
+    /// previous round is too long ago to date a failure.
     async fn ask(
         &self,
         member: Member,
@@ -181,7 +184,8 @@ impl Overview {
         events.drain(..events.len().saturating_sub(MAX_EVENTS));
     }
 
-    /// The new events of a member, and how far its history was read.
+    /// Reads a member's new events. Returns its name, the sequence number up to which its history
+    /// was read, the events, and the error that ended the read, if any.
     async fn events_of(
         &self,
         name: String,

@@ -31,10 +31,11 @@ pub async fn defragment(node: Arc<Node>) {
     let Some(marks) = memory::watermarks() else { return std::future::pending().await };
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // The bytes of gaps that the last pass could not fill.
     let mut lasting_gaps = 0;
     loop {
         rounds.tick().await;
-        // The first reading is cheap.
+        // A cheap check first: `usage` is read only if memory is nearly short.
         if memory::has_room_for(marks.limit / 8) {
             continue;
         }
@@ -61,12 +62,14 @@ fn allocator_page_bytes() -> Option<usize> {
     b"arenas.page\0".name().read().ok()
 }
 
+/// Runs one throttled pass over all data, slice by slice. Blocks.
 fn pass(node: &Weak<Node>) {
     let page_bytes = allocator_page_bytes().unwrap_or_else(rustix::param::page_size);
     let (hold, mut pass, mut throttle) =
         (Hold::garbage(), Defragmentation::new(page_bytes), Throttle::begin());
     while let Some(node) = node.upgrade() {
-        // Not all copies fit into gaps. Until the old ones are freed, they take more memory.
+        // Not all copies fit into gaps, so they take more memory until the old allocations are
+        // freed. The pass therefore pauses while other work, such as freeing, retains memory.
         if !hold.others_retain() && !node.state().defragment(&mut pass) {
             return;
         }

@@ -1,4 +1,9 @@
-//! Background tasks of a node.
+//! Background tasks of a node:
+//!
+//! - `compact_log` writes snapshots and purges the log. Every node decides that on its own.
+//! - `evict_old_entries` drops applied log entries from memory.
+//! - `advance_clock` has the leader propose empty entries while something is due, such as expiry.
+//! - `discover_client_addresses` asks the members for their client addresses.
 //!
 //! Every node writes snapshots and purges its log on its own. The leader advances the replicated
 //! clock while something is due.
@@ -12,16 +17,16 @@ use crate::raft::{Node, PeerHost, hello};
 
 /// How often the tasks check whether something is due.
 const ROUND: Duration = Duration::from_millis(50);
-/// How often the leader advances the clock while more is due than an entry removes.
+/// How often the leader advances the clock while more keys are due than one entry removes.
 const QUICK_ROUND: Duration = Duration::from_millis(5);
 /// How often the leader advances the clock while its disk is too full for removals.
 const LOW_DISK_TICK: Duration = Duration::from_secs(1);
-/// A snapshot is due at the end of a move, because the state has become smaller than its log. It
-/// waits so long, until the clients are served and the keyspace is freed.
+/// How late the snapshot interval follows a state that shrinks. When a keyspace has moved away, a
+/// snapshot would be due at once. It waits until the clients are served and the keyspace is freed.
 const SETTLING: Duration = Duration::from_secs(2);
 /// Applied entries stay in memory for one or two of these rounds.
 const TAIL_ROUND: Duration = Duration::from_secs(10);
-/// Fewer bytes of them are not worth reading from the disk.
+/// Applied entries are dropped from memory only once they add up to this many bytes.
 const LEAST_TAIL_BYTES: u64 = 1 << 20;
 /// How often members with an unknown client address are asked.
 const LEARN_ROUND: Duration = Duration::from_millis(500);
@@ -109,8 +114,8 @@ pub async fn discover_client_addresses(host: Arc<PeerHost>, node: Arc<Node>) {
     }
 }
 
-/// How many bytes of log to write between two snapshots: half the size of the state, but at least
-/// the configured number.
+/// The snapshot interval, in bytes of log: half the size of the state, but at least the configured
+/// number.
 ///
 /// So snapshots of a large state cause few writes compared with the log. The log keeps the entries
 /// of two such intervals, which must fit into `log_max`.
@@ -130,8 +135,10 @@ fn staggered(every: u64, rank: usize, members: usize) -> u64 {
 #[derive(Default)]
 struct Compaction {
     asked: SnapshotRequest,
+    /// Whether the last snapshot that was due did not fit on the disk.
     no_room: bool,
-    /// The index of the last purge, if the receiver of a snapshot delays it.
+    /// The index of a purge that is still to be done, for example because the receiver of a
+    /// snapshot has delayed it.
     delayed: Option<u64>,
     size: LateSize,
     garbage: GarbageEstimate,
@@ -140,8 +147,8 @@ struct Compaction {
     full_since: Option<u64>,
 }
 
-/// The last request for a snapshot: the index of the snapshot before it, and when there was last a
-/// sign of it.
+/// The last request for a snapshot: the index of the snapshot before it, and when the request was
+/// made or the writer was last seen running.
 ///
 /// A request may lead to nothing. openraft ignores it while it builds another snapshot, and that
 /// may be older than one which the leader has sent meanwhile.
@@ -161,7 +168,8 @@ impl SnapshotRequest {
     }
 }
 
-/// The size of the state, which shrinks only after [`SETTLING`].
+/// The size of the state for the snapshot interval, and when it was taken. It grows at once, but
+/// shrinks only after [`SETTLING`].
 #[derive(Default)]
 struct LateSize(Option<(u64, Instant)>);
 
@@ -181,8 +189,9 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     let (snapshot, purged) = node.snapshot_and_purged();
     let (applied, state, size) = {
         let state = node.state().read();
-        // A copy that arrives from another shard is as large in the log as in the state. Snapshots
-        // of its parts would save nothing.
+        // A keyspace that arrives from another shard is as large in the log as in the state, so
+        // snapshots during the move would save nothing. Its bytes count three more times in
+        // `state`, which lengthens the interval. `size` estimates the snapshot file.
         let arriving: u64 = state.copies().map(|(_, bytes)| bytes).sum();
         (state.last_applied(), state.bytes() + 3 * arriving, state.snapshot_bytes())
     };
@@ -196,6 +205,7 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     if was_full && snapshot > purged {
         *delayed = snapshot;
     }
+    // First the purge: do a delayed one now if disk space is short, and force it on slow members.
     let kept = log.bytes_since(purged.unwrap_or(0)) <= log.max_bytes();
     // A full disk takes no writes, so there may be no next snapshot to purge at.
     let is_short = was_full || !kept || !log.has_ample_room() || *no_room;
@@ -205,14 +215,17 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     } else if !kept {
         node.force_purge();
     }
+    // Then decide whether a snapshot is due.
     let since = snapshot.unwrap_or(0);
     let is_pending = asked.is_pending(since, node.state().is_writing_snapshot());
     if !is_pending {
         log.expect_snapshot(0);
     }
+    // True if max memory was lowered, and a restart from the old snapshot would far exceed it.
     let has_shrunk = peak.observe(snapshot, &node.state().read());
     let every = |state| snapshot_every(node.options().snapshot_log_bytes, state, log.max_bytes());
-    // A backup can undo a mass deletion until the next snapshot, so that one waits.
+    // A backup can undo a mass deletion until the next snapshot. So that snapshot waits for up to
+    // two intervals of the state before the deletion.
     let postponed = peak.before_deletion().map_or(0, |state| 2 * every(state));
     let (members, own_id) = (node.members(), node.peers().local_node().raft_id);
     let rank = members.iter().position(|member| member.node.id == own_id).unwrap_or(0);
@@ -239,6 +252,7 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
         }
         return;
     }
+    // Request the snapshot, and purge the log up to the previous one.
     *no_room = false;
     garbage.record_request(size);
     peak.record_request();

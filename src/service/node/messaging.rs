@@ -17,10 +17,12 @@ pub trait Messaging: Send + Sync + 'static {
     /// of a member is full. A stalled member delays no publisher, and may miss the message.
     async fn publish(&self, published: &Published);
 
-    /// Passes on the messages from other members from now on. Only the first call counts.
+    /// Registers the function that delivers Pub/Sub messages from other members. Only the first
+    /// call counts.
     fn on_published(&self, deliver: Deliver);
 
-    /// Tells or asks the Redis port of another member, and returns the words of its answer.
+    /// Sends a request to the Redis layer of another member, and returns its reply. Both are lists
+    /// of *words*, like the arguments of a Redis command. The first word names the request.
     ///
     /// # Errors
     /// `Unavailable` if the member does not answer in time, or does not know the first word, which
@@ -32,10 +34,11 @@ pub trait Messaging: Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<Vec<Bytes>>;
 
-    /// Answers the words of other members from now on. Only the first call counts.
+    /// Registers the function that answers `ask_redis` of other members. Only the first call
+    /// counts.
     fn on_redis(&self, answer: AnswerRedis);
 
-    /// Runs changes of clients in this way from now on, while this node leads. Only the first call
-    /// counts.
+    /// Registers the function that runs clients' transactions while this node leads. Only the first
+    /// call counts.
     fn on_run(&self, _run: RunTxns) {}
 }

@@ -1,4 +1,8 @@
-//! [`ClusterView`] on a node, from before bootstrap until after the node has stopped serving.
+//! `NodeView` implements [`ClusterView`], `Messaging` and `Administration` for a real node: status,
+//! readiness checks, calls to other members, and administrative commands.
+//!
+//! It exists before bootstrap and after shutdown has begun, so every method must work without a
+//! running Raft node.
 
 use std::{
     sync::{
@@ -67,7 +71,7 @@ pub struct NodeView {
     /// Whether the node has applied every committed entry once.
     caught_up: AtomicBool,
     stopping: AtomicBool,
-    /// Of the runtime that serves clients.
+    /// Shows whether the async runtime that serves clients still makes progress.
     heartbeat: Heartbeat,
 }
 
@@ -379,7 +383,8 @@ impl Administration for NodeView {
         let leader = node.live_leader().ok_or_else(no_leader)?;
         let (level, own) = (node.state().read().feature_level(), highest_level());
         let reported = self.peers.boots().capabilities(leader.id);
-        // Release 0.1.0 does not know the request.
+        // Release 0.1.0 does not know the request. So another node gets it only if it has reported
+        // a higher level than the cluster's.
         if leader.id == self.peers.local_node().raft_id
             || reported.is_some_and(|reported| reported.feature_level > level)
         {
@@ -432,6 +437,7 @@ impl Administration for NodeView {
         if before_revision.is_none() {
             return Ok(FrozenState::of_node(node.replayed().await?, false));
         }
+        // `caller` is dropped if the client cancels this call. The replay then stops.
         let (dir, caller) = (node.log().dir().to_owned(), Arc::new(()));
         let waiting = Arc::downgrade(&caller);
         let step = move |_| match waiting.strong_count() {

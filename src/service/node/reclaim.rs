@@ -17,8 +17,9 @@ use crate::{
 const GRACE: Duration = Duration::from_secs(1);
 /// A smaller history is not worth a log entry.
 const MIN_HISTORY_BYTES: u64 = 64 * 1024;
-/// An early snapshot needs at least this much garbage, and this part of the snapshot's size.
+/// An early snapshot must free at least this many bytes.
 const MIN_GARBAGE_BYTES: u64 = 1024 * 1024;
+/// An early snapshot must also free at least its own size divided by this.
 const MIN_GARBAGE_PART: u64 = 16;
 
 /// Trims the history of changes while this node leads and refuses writes. Runs until the task is
@@ -51,6 +52,7 @@ pub(super) struct GarbageEstimate {
     newest: Option<u64>,
     /// The state's size at the request for that snapshot. `None` if this process made no request.
     written_bytes: Option<u64>,
+    /// The state's size at the request for a snapshot that is not complete yet.
     requested_bytes: Option<u64>,
 }
 
@@ -69,6 +71,7 @@ impl GarbageEstimate {
 
     /// Whether to replace the newest snapshot, and the `log_bytes` after it, by one of `bytes`.
     pub(super) fn is_worth_a_snapshot(&self, bytes: u64, log_bytes: u64) -> bool {
+        // A snapshot of unknown size, for example from before a restart, counts as worth replacing.
         let written = self.newest.map_or(0, |_| self.written_bytes.unwrap_or(u64::MAX));
         let garbage = written.saturating_sub(bytes).saturating_add(log_bytes);
         garbage >= MIN_GARBAGE_BYTES.max(bytes / MIN_GARBAGE_PART)

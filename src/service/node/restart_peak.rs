@@ -1,27 +1,33 @@
-//! Asks for a snapshot when a restart would need far more memory than the max memory allows.
+//! Tracks the peak size of the state since the newest snapshot, for two decisions of `maintenance`.
 //!
-//! A restart loads the newest snapshot and replays the log. So it needs memory for the largest
-//! state since that snapshot, also after max memory was lowered. Deletions alone cause no snapshot:
-//! the node is still sized for the data, which then stay on its disk for a while.
+//! - **An early snapshot.** A restart loads the newest snapshot and replays the log, so it needs
+//!   memory for that peak. If max memory was lowered far below the peak, a snapshot is due.
+//!   Deletions alone cause none: the node is still sized for the data.
+//! - **A late snapshot.** Until the next snapshot, a backup can stop before a *mass deletion* and
+//!   so undo it. This module detects such a deletion, and `maintenance` then postpones the
+//!   snapshot.
 
 use std::collections::BTreeMap;
 
 use crate::state::{Machine, PartitionSet};
 
-/// A snapshot must save so many bytes at a restart, and this part of them.
+/// An early snapshot must lower the memory of a restart by at least this many bytes.
 const MIN_SAVED_BYTES: u64 = 4 * 1024 * 1024;
+/// It must also save at least the peak size divided by this.
 const MIN_SAVED_PART: u64 = 16;
 
-/// A mass deletion removes so many bytes at least, and this part of the state.
+/// A mass deletion removes at least this many bytes.
 const MASS_BYTES: u64 = 1024 * 1024;
+/// It also removes at least the peak size of the shard's keyspaces divided by this.
 const MASS_PART: u64 = 10;
 
-/// The most counted bytes in some period.
+/// The peak sizes of the state in some period, in counted bytes.
 #[derive(Clone, Default)]
 struct Peaks {
     total: u64,
     by_keyspace: BTreeMap<u32, u64>,
-    /// The most that the shard's own keyspaces had since the last move, which deletes nothing.
+    /// The peak of the keyspaces that this shard owns. A move resets it, because a move is no
+    /// deletion.
     owned: u64,
     has_mass_deletion: bool,
 }
@@ -34,9 +40,9 @@ pub(super) struct RestartPeak {
     since_snapshot: Peaks,
     /// Since the request for the next snapshot.
     since_request: Peaks,
-    /// The state at the last look. A snapshot that is requested now has as much.
+    /// The sizes at the last call of `observe`. A snapshot that is requested now has as much.
     latest: Peaks,
-    /// The keyspaces and partitions that the shard had at the last look.
+    /// The ids of the shard's keyspaces at that call, each with its own partitions if it is spread.
     parts: Option<Vec<(u32, Option<PartitionSet>)>>,
 }
 
@@ -50,21 +56,25 @@ impl RestartPeak {
         }
     }
 
+    /// Records that a snapshot was requested. Its period begins with the latest sizes.
     pub(super) fn record_request(&mut self) {
         self.since_request = self.latest.clone();
     }
 
-    /// The largest state since the newest snapshot, if much of it was deleted.
+    /// The peak size since the newest snapshot, if a mass deletion has happened since.
     pub(super) fn before_deletion(&self) -> Option<u64> {
         self.since_snapshot.has_mass_deletion.then_some(self.since_snapshot.total)
     }
 
-    /// Records the present state. Returns whether a snapshot is due.
+    /// Updates the peaks with the present state, and detects a mass deletion. `newest` is the index
+    /// of the newest snapshot. Returns whether an early snapshot is due.
     pub(super) fn observe(&mut self, newest: Option<u64>, state: &Machine) -> bool {
+        // A new snapshot has the state of its request, so the peaks since then remain.
         if std::mem::replace(&mut self.newest, newest) != newest {
             self.since_snapshot = std::mem::take(&mut self.since_request);
         }
         let (limits, keyspaces) = (state.limits(), state.keyspaces());
+        // Any change of the shard's keyspaces or partitions counts as a move.
         let part = |id| (id, state.partition_map(id).map(|map| map.own()));
         let parts = Vec::from_iter(keyspaces.iter().map(|keyspace| part(keyspace.id)));
         let has_moved = self.parts.take().is_some_and(|before| before != parts);
@@ -82,6 +92,8 @@ impl RestartPeak {
             }
         }
         let Peaks { total, by_keyspace, .. } = &self.since_snapshot;
+        // The bytes by which a peak exceeds both max memory and the present size. A `cap` of 0
+        // means no limit.
         let excess = |peak: u64, cap: u64, bytes: u64| match cap {
             0 => 0,
             _ => peak.saturating_sub(cap.max(bytes)),
@@ -90,6 +102,7 @@ impl RestartPeak {
             .iter()
             .map(|keyspace| excess(by_keyspace[&keyspace.id], keyspace.cap, keyspace.bytes));
         let saved = excess(*total, limits.effective_cap, limits.bytes).max(of_keyspaces.sum());
+        // While eviction still shrinks the state, a later snapshot saves more.
         let is_evicting = || state.bytes_over_caps() > 0 && state.is_due(state.clock());
         saved >= MIN_SAVED_BYTES.max(total / MIN_SAVED_PART) && !is_evicting()
     }

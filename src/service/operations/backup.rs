@@ -10,10 +10,11 @@
 //! Without disk space, a backup has no file (`backup_stream`).
 //!
 //! # Limits
-//! Frozen views keep the values that clients replace before they are written. With a memory limit,
-//! writes wait if these grow too many. Without one, the backup ends with an error. The file goes
-//! once the client takes nothing for [`IDLE_TIMEOUT`], or the disk needs its room. The node then
-//! has a place for another backup.
+//! Frozen views keep the values that clients replace before the backup has written them. With a
+//! memory limit, writes wait if these values take too much memory. Without one, the backup ends
+//! with an error. The node drops the file once the client reads nothing for [`IDLE_TIMEOUT`], or
+//! the disk space is needed. That also releases the backup's permit, so that another backup can
+//! start.
 
 use std::{
     fs::File,
@@ -49,7 +50,7 @@ use crate::{
     time::UnixMillis,
 };
 
-/// How long a client may take nothing.
+/// How long a client may read nothing before its backup is aborted.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the node checks whether the disk needs the room.
 pub(super) const ROUND: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ threshold! {
     /// The bytes that a client gets at a time.
     pub(super) const CHUNK_BYTES = 256 * 1024, at least 4096;
 }
-/// The thread yields to those that serve clients.
+/// The nice value of the encoder thread, which yields to the threads that serve clients.
 const NICENESS: i32 = 10;
 
 /// A file for a copy of the data. No name leads to it, so it is gone once it is closed.
@@ -75,16 +76,19 @@ pub struct FrozenState {
     views: Vec<View>,
     date_ahead_ms: i64,
     bytes: u64,
-    /// How many bytes the state has released, and the count beyond which the views must go.
+    /// Without a memory limit: the state's count of released bytes, which the views may keep alive,
+    /// and the count at which the backup fails.
     released: Option<(watch::Receiver<u64>, u64)>,
     /// Whether the views share nothing with the state, so that writes cannot wait for them.
     pub(super) is_copy: bool,
 }
 
 impl Frontend {
-    /// Freezes the state of the whole cluster. Without a memory limit, it may keep `view_bytes` of
-    /// replaced data in memory, or half the size of the state. With `lacking`, the backup will be
-    /// joined with those of other shards: it has only that, and its head names its partitions.
+    /// Freezes the state of the whole cluster. Without a memory limit, the views may keep
+    /// `view_bytes` of replaced data in memory, or half the size of the state if that is more.
+    ///
+    /// With `lacking`, the backup will be joined with those of other shards. It then has only the
+    /// partitions that `lacking` asks for, and its head names them.
     ///
     /// # Errors
     /// As [`Cache::read`](crate::service::Cache::read), and `PermissionDenied` for all but
@@ -249,7 +253,7 @@ pub(in crate::service) fn no_room_for_copy() -> Error {
 /// Starts the thread that encodes a backup.
 pub(super) fn spawn_encoder(encode: impl FnOnce() + Send + 'static) -> Result<()> {
     let spawned = thread::Builder::new().name("backup".into()).spawn(|| {
-        // Without this right, the thread is as important as the others.
+        // If this fails, the thread keeps the normal priority.
         let _ = rustix::process::nice(NICENESS);
         encode();
     });
@@ -266,6 +270,7 @@ pub(super) fn encoder_failed() -> Error {
     )
 }
 
+/// The error for a failed write of the file. `NotFound` means that the node has dropped the file.
 fn not_written(error: io::Error) -> Error {
     let why = match error.kind() {
         io::ErrorKind::NotFound => return given_up(),
@@ -297,7 +302,7 @@ struct Written {
 
 /// A backup on its way to a client, through a file.
 pub(super) struct SpooledBackup {
-    /// The task `keep` holds it.
+    /// The task `keep_file` owns the file, and may drop it at any time.
     file: Weak<File>,
     written: watch::Receiver<Written>,
     sent: u64,
@@ -306,7 +311,7 @@ pub(super) struct SpooledBackup {
     place: BackupPlace,
 }
 
-/// The node's place for a backup. It is free again when the file or the client has gone, whichever
+/// The admission permit of a backup. It is released when the file or the client has gone, whichever
 /// comes first.
 type BackupPlace = Arc<Mutex<Option<Permit>>>;
 
@@ -388,7 +393,8 @@ impl SpooledBackup {
     }
 }
 
-/// Keeps the file while the client takes more, and the disk does not need its room.
+/// Keeps the file open while the client goes on reading, and the disk space is not needed. `takes`
+/// changes with each request of the client.
 async fn keep(
     file: Arc<File>,
     mut takes: watch::Receiver<u64>,

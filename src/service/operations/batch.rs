@@ -1,9 +1,13 @@
-//! Which consecutive requests are executed together.
+//! Divides the consecutive requests of a pipeline or a gRPC batch into *groups* (`RequestBatch`),
+//! each of which is executed at once.
 //!
-//! Writes in one keyspace become one command, and so one log entry. Reads become one query. If
-//! reads and writes take turns, each change would cost an entry: then the reads join the command of
-//! the writes. They never move past a write. On a slow network each group costs a round trip, so a
-//! few reads join any write beside them.
+//! Adjacent writes in one keyspace become one command, and so one log entry. Adjacent reads become
+//! one query. If reads and writes alternate, each write would cost an entry, so the reads join the
+//! command of the writes. A read never moves past a write. On a slow network each group costs a
+//! round trip, so a few reads join any write beside them.
+//!
+//! A *Take* is a pop from a collection. A *search* is an operation that compares all elements of a
+//! list. `executor` splits a group again if its command is refused as a whole.
 
 use std::collections::VecDeque;
 
@@ -29,8 +33,8 @@ threshold! {
     /// Reads join a command if that saves at least this many log entries, because they cost more
     /// there.
     const LEAST_SAVED = 3, at least 1;
-    /// On a slow network, so many reads in a row join a command. More are worth their own round
-    /// trip.
+    /// On a slow network, up to this many reads in a row join a command. More are worth their own
+    /// round trip.
     const FEW_READS = 16, at least 1;
     /// The most operations of a command that compare all elements of a list, so that others have a
     /// turn.
@@ -44,6 +48,7 @@ pub struct RequestBatch {
     pub(crate) operations: Operations,
 }
 
+/// The requests of a group.
 #[derive(Debug)]
 pub(crate) enum Operations {
     Reads {
@@ -53,7 +58,8 @@ pub(crate) enum Operations {
         keys: usize,
     },
     Writes(Writes),
-    /// Another shard has executed them, while earlier requests were deferred.
+    /// The results of requests that another shard has already executed, while earlier requests were
+    /// deferred.
     Done(Box<BatchResult>),
 }
 
@@ -84,7 +90,7 @@ impl BatchItem {
         }
     }
 
-    /// As [`Operation::with_room`].
+    /// A copy of a Take that may return `room` bytes. See [`Operation::with_room`].
     pub(super) fn with_room(&self, room: usize) -> Option<Self> {
         let Self::Write(write) = self else { return None };
         write.with_room(room).map(Self::Write)
@@ -104,6 +110,7 @@ pub(crate) struct Writes {
     bytes: usize,
     /// The most bytes of values that the writes return.
     answered: usize,
+    /// The number of searches among the operations.
     searches: usize,
     /// The most bytes that a Take may return.
     pub(crate) take_room: usize,
@@ -241,8 +248,8 @@ impl RequestBatch {
         }
     }
 
-    /// The most bytes of the values that its writes return besides those of Takes. Such a write
-    /// cannot be held to less.
+    /// The most bytes of values that its writes other than Takes may return, such as previous
+    /// values. Unlike a Take, such a write cannot be limited to less.
     pub(crate) fn previous_bytes(&self) -> usize {
         let Operations::Writes(writes) = &self.operations else { return 0 };
         let bytes = |one: &BatchItem| match one {
@@ -265,7 +272,7 @@ impl RequestBatch {
         matches!(self.operations, Operations::Writes(_))
     }
 
-    /// The keys that it may write, each with the place of its result.
+    /// The keys that the group may write, each with the index of its request's result.
     pub fn written_keys(&self) -> Vec<(usize, Bytes)> {
         let Operations::Writes(writes) = &self.operations else { return Vec::new() };
         let mut keys = Vec::new();
@@ -319,7 +326,8 @@ impl Writes {
         self.operations.push(BatchItem::Write(operation));
     }
 
-    /// Whether others can join the command.
+    /// Whether further operations can join the command: it has no session, its first operation may
+    /// share a command, and it is not full.
     fn are_plain(&self) -> bool {
         let is_plain = |first: &BatchItem| match first {
             BatchItem::Write(operation) => may_join(operation),
@@ -351,7 +359,8 @@ impl Writes {
                 .reached_if(self.searches + searches(&read.read).max(1) > MOST_SEARCHES.get())
     }
 
-    /// Whether a read should join the command, because enough writes follow.
+    /// Whether a read should join the command, because enough writes follow in `later`. Each write
+    /// that directly follows a read would otherwise begin a new log entry.
     fn saves_entries<'a>(&self, mut later: impl Iterator<Item = &'a Request>) -> bool {
         let needed = if self.reads.is_some() { 1 } else { LEAST_SAVED.get() };
         let mut after_read = true;
@@ -371,7 +380,7 @@ impl Writes {
         self.operations.iter().any(is_txn)
     }
 
-    /// Whether older members of a cluster know some of the operations, but not all together.
+    /// Whether the command may need a higher feature level than some of its operations alone.
     pub(crate) fn are_of_several_levels(&self) -> bool {
         if self.operations.len() > 1 && self.have_txns() {
             return true;
@@ -405,12 +414,12 @@ impl Writes {
         self.operations.iter().filter(is_take).count()
     }
 
-    /// Whether an operation may lack room for its answer, which stops those after it.
+    /// Whether an operation may exceed the limit of the reply, which stops the operations after it.
     pub(super) fn may_stop(&self) -> bool {
         self.takes() > 0 || self.operations.len() > 1 && self.answered > 0 && self.have_txns()
     }
 
-    /// The operations at these places.
+    /// The operations at these indexes.
     pub(super) fn at(&self, places: &[usize]) -> Self {
         let mut some = Self::new(self.session);
         for place in places {
@@ -427,7 +436,7 @@ impl Writes {
         self.requests(keyspace).map(RequestBatch::new).collect()
     }
 
-    /// The same operations in groups of one kind.
+    /// The same operations in groups that have only reads or only writes.
     pub(crate) fn apart(self, keyspace: &KeyspaceName) -> VecDeque<RequestBatch> {
         let mut groups: VecDeque<RequestBatch> = VecDeque::new();
         for request in self.requests(keyspace) {
@@ -455,7 +464,8 @@ impl Writes {
     }
 }
 
-/// Whether few reads are at the front. If so for the first read of a row, then for all of them.
+/// Whether `first` and the reads directly after it have at most `FEW_READS` keys. If so for the
+/// first read of a run, then also for the others.
 fn are_few<'a>(first: &ReadKeys, later: impl Iterator<Item = &'a Request>) -> bool {
     let later = later.take(FEW_READS.get()).map_while(|request| match request {
         Request::Read(request) => Some(request.read.keys().len()),

@@ -1,8 +1,15 @@
-//! Deletes many keys, slice by slice, so that no log entry takes long to apply.
+//! Bulk deletions: all keys with a prefix, a flush, and the drop of a keyspace.
+//!
+//! Keys are deleted in *slices*: commands that each visit a bounded number of keys, so that no log
+//! entry takes long to apply. A spread keyspace is first split into *pieces*, the partitions of one
+//! shard each. The pieces run at the same time, each slice by slice.
 //!
 //! The deletion is not atomic: if a slice fails, the earlier ones stay deleted, and the error says
 //! how many keys are gone. Keys written after the first slice are kept, so the deletion ends even
-//! while others write. The shards of a spread keyspace delete at the same time.
+//! while others write.
+//!
+//! A flush and a drop also return the *subject* of their audit event, such as "keyspace jobs, at
+//! revision 7". A backup that stops before that revision undoes the deletion.
 
 use std::{
     collections::BTreeMap,
@@ -62,9 +69,10 @@ impl Frontend {
         self.delete_pieces(&keyspace, prefix, &Progress::default(), ctx).await
     }
 
-    /// Deletes all keys. Also returns the subject of its event, with the revisions before which a
-    /// backup must stop to undo it.
+    /// Deletes all keys. Returns the subject of the audit event, even after an error, and the
+    /// result.
     pub async fn flush(&self, keyspace: &KeyspaceName, ctx: Ctx) -> (String, Result<BulkDeleted>) {
+        // The owner of each partition, to notice a move during the flush.
         let owners = || {
             let (router, all) = (self.sharded()?, PartitionSet::ALL.iter());
             let id = router.id_of(keyspace)?;
@@ -82,15 +90,17 @@ impl Frontend {
         (subject, done)
     }
 
-    /// Drops a keyspace. Also returns the subject of its event, as [`Self::flush`] does.
+    /// Drops a keyspace. Returns the subject of the audit event and the result, as [`Self::flush`]
+    /// does.
     pub async fn drop_keyspace(
         &self,
         keyspace: &KeyspaceName,
         ctx: Ctx,
     ) -> (String, Result<Applied>) {
         let begun = Instant::now();
-        // One shard commits the drop. The other owners of partitions learn of it at unknown
-        // revisions, so the event has their next ones.
+        // `first` is the number of the shard that commits the drop, or `None` if that is unknown.
+        // The other owners of partitions learn of the drop at unknown revisions, so the event names
+        // their next revisions.
         let (first, mut revisions) = match self.sharded().map(|all| (all, all.id_of(keyspace))) {
             None => (Some(0), BTreeMap::new()),
             Some((_, None)) => (None, BTreeMap::new()),
@@ -98,6 +108,7 @@ impl Frontend {
                 (Some(router.first_owner(id)), Box::pin(router.next_revisions(id, ctx)).await)
             }
         };
+        // Below this level a drop takes no revision, so the event names none.
         let first = first.filter(|_| self.all_have_level(keyspace, DROP_REVISION_LEVEL));
         let (operation, session) = (Operation::DropKeyspace, None);
         let write = Write { keyspace: keyspace.clone(), session, operation };
@@ -109,7 +120,7 @@ impl Frontend {
         (self.subject(keyspace, revisions), done)
     }
 
-    /// The subject of an event, with a revision for each of some shards.
+    /// The subject of an audit event. `revisions` has a revision for each shard that is named.
     fn subject(&self, keyspace: &KeyspaceName, revisions: BTreeMap<u32, u64>) -> String {
         let mut subject = format!("keyspace {}", keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME));
         for (shard, revision) in revisions {
@@ -119,6 +130,8 @@ impl Frontend {
         subject
     }
 
+    /// Deletes the keys with a prefix on all shards that have some. Of several errors, prefers one
+    /// after which keys may have been deleted.
     async fn delete_pieces(
         &self,
         keyspace: &KeyspaceName,
@@ -142,7 +155,8 @@ impl Frontend {
         Ok(BulkDeleted { revision, clock, deleted })
     }
 
-    /// Deletes the keys of some partitions, and counts them. Returns the last revision.
+    /// Deletes the keys with a prefix in one piece, slice by slice, and counts them in `progress`.
+    /// Returns the revision and the clock after the last slice.
     async fn delete_slices(
         &self,
         keyspace: &KeyspaceName,
@@ -158,6 +172,8 @@ impl Frontend {
         };
         let name = keyspace;
         let by_name = |operation| Write { keyspace: name.clone(), session: None, operation };
+        // The first slice starts at the first key. Its `up_to` of 0 stands for the current
+        // revision, which the outcome returns as the version limit for the later slices.
         let (mut keyspace, mut applied) = self.write(by_name(slice(Bytes::new(), 0)), ctx).await?;
         let first = partitions.first().unwrap_or(0);
         let shard = self.sharded().map_or(0, |router| router.owner_of(keyspace, first));
@@ -172,7 +188,7 @@ impl Frontend {
                 return Err(Error::DeadlineExceeded("more keys remain".into()));
             }
             if is_database(keyspace) {
-                // A keyspace may adopt it meanwhile.
+                // By name, because a created keyspace may adopt the database under a new id.
                 (keyspace, applied) = self.write(by_name(slice(after, up_to)), ctx).await?;
                 continue;
             }

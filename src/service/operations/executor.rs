@@ -1,7 +1,15 @@
-//! Executes many requests in order, for batches and pipelines.
+//! Executes the requests of pipelines and gRPC batches in order, group by group.
 //!
-//! [`Frontend::execute`] runs one [`RequestBatch`] of requests. [`Frontend::batch`] runs all groups
-//! of a batch.
+//! A *group* is a [`RequestBatch`]: consecutive requests that become one query or one command.
+//! [`Frontend::execute`] runs one group. [`Frontend::batch`] divides a gRPC batch into groups, and
+//! runs them all.
+//!
+//! A group may return fewer results than it has requests. The other requests are *deferred*: they
+//! come back as new groups, which the caller executes next. That happens if the reply has no room
+//! for more values, if a read must wait for its work budget, or if a command was refused as a whole
+//! and its operations may succeed in smaller groups.
+//!
+//! A *Take* is a pop from a collection.
 
 use std::{collections::VecDeque, iter::repeat_n, sync::Arc, time::Duration};
 
@@ -30,8 +38,9 @@ use crate::{
 /// 4 MiB that gRPC clients accept by default.
 const MAX_BATCH_ANSWER_BYTES: usize = MAX_BATCH_BYTES - 64 * 1024;
 
-/// What a result, such as an error, and an element take in that answer besides their values.
+/// The bytes that one result, such as an error, takes in that answer besides its values.
 const RESULT_FRAME_BYTES: usize = 256;
+/// The bytes that one element takes in that answer besides its value.
 const ELEMENT_FRAME_BYTES: usize = 16;
 
 /// What to do with a value that exceeds the remaining bytes of an answer.
@@ -56,8 +65,8 @@ pub struct BatchResult {
     /// Groups that are still to be executed, for the remaining requests: see [`Overflow::Defer`],
     /// and [`WorkBudget::must_wait`].
     pub deferred: VecDeque<RequestBatch>,
-    /// If several shards had the requests: the revision of each one's shard, also for deferred
-    /// writes. `revision` is then the highest.
+    /// If the requests went to several shards: for each request, the revision of its shard, also
+    /// for deferred writes. `revision` is then the highest.
     pub revisions: Vec<u64>,
 }
 
@@ -67,12 +76,12 @@ impl BatchResult {
         Self { revision, clock, results, deferred: VecDeque::new(), revisions: Vec::new() }
     }
 
-    /// Nothing was executed, and these groups have the same requests.
+    /// A result in which nothing was executed: all requests are in the `deferred` groups.
     pub(super) fn deferring(deferred: VecDeque<RequestBatch>) -> Self {
         Self { deferred, ..Self::new(0, UnixMillis::default(), Vec::new()) }
     }
 
-    /// The revision of the shard that had the request at this place.
+    /// The revision of the shard that executed the request with this index.
     pub fn revision_at(&self, place: usize) -> u64 {
         self.revisions.get(place).copied().unwrap_or(self.revision)
     }
@@ -122,7 +131,7 @@ impl Frontend {
         Box::pin(self.execute_on_shards(group, (value_bytes, overflow), work, ctx)).await
     }
 
-    /// The same for a group that one shard has.
+    /// As `execute`, for a group whose keys are all on one shard.
     pub(super) async fn execute_whole(
         &self,
         group: RequestBatch,
@@ -158,7 +167,8 @@ impl Frontend {
         }
     }
 
-    /// Executes a group, and waits itself if a read takes long.
+    /// As `execute`, but checks the hash slots of writes first. If the first read is a long
+    /// request, waits for its work budget, and runs it in a task of its own.
     ///
     /// # Errors
     /// As [`Self::execute`], `CrossSlot`, and if the node has too much other work.
@@ -177,6 +187,7 @@ impl Frontend {
                 BatchItem::Read(_) => Ok(()),
             })
         {
+            // Only the writes that span slots must fail, so each request gets a group of its own.
             let is_alone = writes.operations.len() == 1;
             let singly = || BatchResult::deferring(writes.clone().singly(&group.keyspace));
             return if is_alone { Err(refusal) } else { Ok(singly()) };
@@ -186,7 +197,8 @@ impl Frontend {
             return Ok(done);
         }
         let mut group = done.deferred.pop_front().ok_or_else(wrong_answer)?;
-        // The task of this connection has other requests to answer.
+        // The long read gets its own task, because this connection's task has other requests to
+        // answer. The guard cancels that task if this future is dropped.
         let call = CancellationToken::new();
         let _ends = call.clone().drop_guard();
         let (frontend, mut own, mut left) = (Arc::clone(self), std::mem::take(work), *value_bytes);
@@ -215,8 +227,9 @@ impl Frontend {
         done
     }
 
-    /// The operations of a group that the caller may not run, by place. The others do not fail with
-    /// them. A single operation is refused when it runs.
+    /// The permission errors of a group's `count` operations, each with its index. `check` gets the
+    /// keyspace's id and an index. The permitted operations still run. A single operation is not
+    /// checked here, but when it runs.
     ///
     /// # Errors
     /// The first refusal, if the caller may run none.
@@ -250,7 +263,7 @@ impl Frontend {
 
     fn check_write(&self, keyspace: u32, write: &Operation, ctx: Ctx) -> Result<()> {
         let mut checked = Ok(());
-        // What needs other rights never shares a command.
+        // Only keys are checked: an operation that needs other rights never shares a command.
         write.touches(&mut |touched| {
             if let (Ok(()), Touched::Data(extent, right)) = (&checked, touched) {
                 checked = self.cache.permissions().check_right(keyspace, &extent, right, ctx);
@@ -259,7 +272,8 @@ impl Frontend {
         checked
     }
 
-    /// Checks that the caller may run all of these operations, because they belong together.
+    /// Checks that the caller may run all of these operations, because they belong together. A
+    /// single operation is not checked here, but when it runs.
     ///
     /// # Errors
     /// The first refusal.
@@ -272,7 +286,7 @@ impl Frontend {
         if operations.len() < 2 { Ok(()) } else { self.check_each(keyspace, operations, ctx).await }
     }
 
-    /// The same for operations that run later, if at all.
+    /// As `check`, but also checks a single operation. For operations that run later, if at all.
     ///
     /// # Errors
     /// The first refusal.
@@ -289,6 +303,8 @@ impl Frontend {
         operations.iter().try_for_each(|operation| self.check_one(id, operation, ctx))
     }
 
+    /// Writes the permitted operations of a group as one command, and turns its outcome into one
+    /// result for each request.
     async fn execute_writes(
         &self,
         keyspace: KeyspaceName,
@@ -302,7 +318,13 @@ impl Frontend {
             BatchItem::Write(write) => self.check_write(id, write, ctx),
         };
         let refused = self.refused(&keyspace, writes.operations.len(), check, ctx).await?;
-        // With reads, the command may be refused as a whole because of its size.
+        // The command consumes the operations. So keep a copy for each way in which it may have to
+        // be split and run again:
+        // - `apart`: with reads, it may be refused as a whole because of its size, or a full disk.
+        // - `of_several_levels`: during an upgrade, the cluster may not know all of its operations.
+        // - `with_removals`: a full disk accepts its removals, but not its other writes.
+        // - `stoppable`: an operation may exceed the limit of the reply, which stops the later
+        //   ones.
         let apart = writes.reads.map(|_| writes.clone());
         let mixed = writes.are_of_several_levels().then(|| writes.clone());
         let with_removals =
@@ -315,7 +337,8 @@ impl Frontend {
                 take.most_bytes = take.most_bytes.min(take_room as u64);
             }
         }
-        // A refused plain write fails as a whole. In a batch its error must take its own place.
+        // A lone plain write that is refused fails its whole group. In a gRPC batch, the error must
+        // be that request's result instead, so `as_command` wraps the write in a batch.
         let in_place = overflow == Overflow::Refuse;
         let sizes: Option<Vec<_>> =
             apart.as_ref().map(|_| operations.iter().map(BatchItem::size).collect());
@@ -378,13 +401,15 @@ impl Frontend {
         });
         let mut results: Vec<_> = results.collect();
         let mut deferred = VecDeque::new();
+        // Apply has stopped at an operation whose result was too large. Defer the rest.
         if let Some(mut writes) = stoppable
             && let Some(place) = results.iter().position(Completed::is_too_large)
         {
             results.truncate(place);
             results = merge(results, refused);
             let mut rest = writes.operations.split_off(results.len());
-            // Only an operation that has not had all the room there is runs again.
+            // A Take runs again with the highest limit, unless it had that already. Otherwise the
+            // operation fails.
             match rest.first().and_then(|one| one.with_room(ANY_ELEMENT_ROOM)) {
                 Some(wider) => rest[0] = wider,
                 None => {
@@ -440,10 +465,13 @@ impl Frontend {
         let begun = Instant::now();
         let mut results = Vec::with_capacity(requests.len());
         let mut value_bytes = MAX_BATCH_ANSWER_BYTES;
+        // The revision and the clock of the answer. `None` until a group has succeeded.
         let mut point = None;
         let mut rejected = None;
         let are_reads: Vec<_> =
             requests.iter().map(|one| matches!(one, Request::Read(_))).collect();
+        // A Take may return what is left of `room` after the results so far (`used`), and after the
+        // values that all other writes may return (`promised`).
         let room = MAX_BATCH_BYTES.saturating_sub(RESULT_FRAME_BYTES * requests.len());
         let (mut groups, mut used) = (groups(requests, self.has_slow_network()), 0);
         let promised: usize = groups.iter().map(RequestBatch::previous_bytes).sum();
@@ -589,7 +617,8 @@ fn is_too_large(outcome: &Outcome) -> bool {
     )
 }
 
-/// The command for these operations, and the number of its outcomes if it has a list of them.
+/// The command for these operations, and the number of its outcomes if it has a list of them. With
+/// `in_place`, even a single plain write is wrapped in a batch.
 fn as_command(items: Vec<BatchItem>, in_place: bool) -> (Operation, Option<usize>) {
     let count = items.iter().map(BatchItem::size).sum();
     if items.iter().any(|item| matches!(item, BatchItem::Read(_))) {
@@ -633,7 +662,7 @@ fn by_request(outcomes: Vec<Outcome>, sizes: Option<Vec<usize>>) -> Vec<Outcome>
     sizes.into_iter().filter_map(next).collect()
 }
 
-/// The items that were not refused.
+/// The items whose indexes are not in `refused`, which is sorted.
 fn without<T>(mut items: Vec<T>, refused: &[(usize, Error)]) -> Vec<T> {
     let (mut places, mut refused) = (0.., refused.iter().peekable());
     if refused.peek().is_some() {
@@ -663,6 +692,7 @@ fn merge(results: Vec<Completed>, refused: Vec<(usize, Error)>) -> Vec<Completed
     merged
 }
 
+/// Divides requests into groups, in order.
 fn groups(requests: Vec<Request>, has_slow_network: bool) -> VecDeque<RequestBatch> {
     let mut groups: VecDeque<RequestBatch> = VecDeque::new();
     let mut requests = VecDeque::from(requests);

@@ -1,14 +1,16 @@
-//! Follows the changes of many partitions of a spread keyspace, on whichever shards they are.
+//! Watches many partitions of a spread keyspace, on whichever shards they are.
 //!
 //! The revisions of two shards have no common order, but those of one partition rise from owner to
-//! owner. So the follower keeps a position for each partition. It reads in *pieces*: one watch for
-//! partitions of one shard. A piece is split when its shard refuses it, and pieces of one shard
-//! are merged again.
+//! owner. So the watcher keeps a position for each partition. A new partition has no position until
+//! its first read returns the shard's present one.
+//!
+//! The watcher reads in *pieces*: one watch for some partitions of one shard. A piece is split when
+//! its shard refuses it, and the pieces of one shard are merged again.
 //!
 //! # Invariants
 //! 1. Each wanted partition is in exactly one piece.
 //! 2. A piece reads from the lowest position of its partitions, and a change counts only if it
-//!    follows the position of its own. So no way to split or merge can skip or repeat a change.
+//!    follows the position of its own partition. So no split or merge can skip or repeat a change.
 //! 3. Positions advance only when changes are returned, so a read may be cancelled at any time.
 
 use std::{future::poll_fn, mem::take, sync::Arc, task::Poll, time::Duration};
@@ -33,15 +35,16 @@ pub struct PartitionFollower {
     keyspace: u32,
     ctx: Ctx,
     wanted: PartitionSet,
-    /// All changes of a partition up to here were returned. `None` until it has begun.
+    /// For each partition, the position up to which its changes were returned. `None` until it has
+    /// a start position.
     positions: Box<[Option<Position>; PARTITIONS]>,
-    /// The partitions whose changes until they begin must be reported as missed.
+    /// The partitions that miss changes until they get a start position. `has_missed` reports that.
     gaps: PartitionSet,
     pieces: Vec<PartitionRead>,
     merged_at: Instant,
 }
 
-/// What has happened to some partitions.
+/// The result of one read: the next changes of some partitions, or a failure.
 #[derive(Debug)]
 pub struct Followed {
     /// The partitions.
@@ -50,19 +53,19 @@ pub struct Followed {
     pub changes: Vec<KeyChange>,
     /// Whether these were made on another shard than this node's.
     pub is_remote: bool,
-    /// The position after the changes, on the shard of these partitions. `None` if further changes
-    /// are delayed, because that shard is unavailable.
+    /// The position after the changes, on the shard of these partitions. `None` if the read has
+    /// failed and is retried: the shard is unavailable, or its history no longer has the changes.
     pub position: Option<Position>,
     /// Whether earlier changes were missed. All later ones follow.
     pub has_missed: bool,
 }
 
-/// A read of partitions that have all begun, or have all not.
+/// A piece with its pending read. Either all of its partitions have a position, or none has.
 struct PartitionRead {
     partitions: PartitionSet,
-    /// Its position in the last round.
+    /// The piece's lowest position at the last `merge`. `None` if the piece is newer.
     previous: Option<Position>,
-    /// Where it begins if its shard does not answer.
+    /// The start position if the first read fails, from the shard's last report.
     fallback: Option<Position>,
     read: BoxFuture<'static, Result<Changes>>,
 }
@@ -82,8 +85,8 @@ impl PartitionFollower {
         }
     }
 
-    /// Follows these partitions and no others. The new ones begin after a position, or else before
-    /// [`Self::next`] first names them.
+    /// Follows these partitions and no others. New partitions start after `after`. Without it, they
+    /// start at their shard's present position, before [`Self::next`] first names them.
     pub fn follow(&mut self, wanted: PartitionSet, after: Option<Position>) {
         let (new, gone) = (wanted - self.wanted, self.wanted - wanted);
         self.wanted = wanted;
@@ -114,7 +117,7 @@ impl PartitionFollower {
                 done.map_or(Poll::Pending, |(at, read)| read.map(|read| (at, read)))
             })
             .await;
-            // Its next read comes last, so that a busy shard delays no other.
+            // The piece's next read is queued last, so that a busy shard delays no other.
             let piece = self.pieces.remove(at);
             let followed = match read {
                 Ok(found) => Some(self.advance(&piece, found)),
@@ -131,7 +134,8 @@ impl PartitionFollower {
         }
     }
 
-    /// Takes what a piece has read, and lets it go on.
+    /// Drops the changes that were already returned, raises the piece's positions, and starts its
+    /// next read.
     fn advance(&mut self, piece: &PartitionRead, found: Changes) -> Followed {
         let (partitions, Changes { mut changes, position, is_remote, .. }) =
             (piece.partitions, found);
@@ -162,9 +166,11 @@ impl PartitionFollower {
     /// Replaces a piece whose read has failed. `None` if the caller need not know.
     fn recover(&mut self, piece: &PartitionRead, error: &Error) -> Option<Followed> {
         let (mut partitions, mut has_missed) = (piece.partitions, false);
+        // The partitions that get a piece of their own.
         let alone = match error {
             Error::Rejected(Rejection::Apart { partition }) => PartitionSet::of(*partition),
-            // Only a single partition can get its last changes from an earlier shard.
+            // The changes may be on an earlier owner, which only a piece of one partition asks. So
+            // halve the piece.
             Error::Compacted { .. } => partitions.iter().take(partitions.len() / 2).collect(),
             _ => PartitionSet::EMPTY,
         } & partitions;
@@ -174,7 +180,8 @@ impl PartitionFollower {
             return None;
         }
         if matches!(error, Error::Compacted { .. }) {
-            // The others would each report a gap of their own, one after the other.
+            // The changes are lost. Restart all partitions at their present positions: otherwise
+            // each would report a gap of its own, one after the other.
             (partitions, self.gaps) = (self.wanted, self.wanted);
             self.positions.fill(None);
             self.pieces.clear();
@@ -197,8 +204,10 @@ impl PartitionFollower {
         })
     }
 
-    /// Merges the pieces of each shard that have passed all their positions of the last round. A
-    /// piece that is further behind could ask for changes from before another one arrived there.
+    /// For each shard, merges the pieces that have reached the highest position that any of its
+    /// pieces had in the last round. A merged piece reads from its lowest position. With a piece
+    /// that is further behind, that could be from before another piece's partitions moved to this
+    /// shard, which has no history of them there.
     fn merge(&mut self) {
         self.merged_at = Instant::now();
         for owned in self.by_owner(self.wanted) {
@@ -220,7 +229,8 @@ impl PartitionFollower {
         }
     }
 
-    /// Adds a piece for each shard with some of these partitions. It answers right after the pause.
+    /// Adds a piece for each shard that owns some of these partitions. Its first read starts after
+    /// `pause`, and returns even if there are no changes.
     fn start(&mut self, partitions: PartitionSet, pause: Duration) {
         for partitions in self.by_owner(partitions) {
             let router = self.frontend.sharded().filter(|_| self.position_of(partitions).is_none());
@@ -250,6 +260,7 @@ impl PartitionFollower {
         self.pieces.iter().fold(PartitionSet::EMPTY, |all, piece| all | piece.partitions)
     }
 
+    /// Divides partitions by the shard that owns them, as far as this node knows.
     fn by_owner(&self, partitions: PartitionSet) -> Vec<PartitionSet> {
         match self.frontend.sharded().and_then(|router| router.partition_map(self.keyspace)) {
             Some(map) => map.pieces(partitions).into_iter().map(|(_, piece)| piece).collect(),
@@ -257,12 +268,13 @@ impl PartitionFollower {
         }
     }
 
-    /// The lowest position of some partitions; `None` if they have not begun.
+    /// The lowest position of some partitions; `None` if one of them has no position yet.
     fn position_of(&self, partitions: PartitionSet) -> Option<Position> {
         partitions.iter().map(|one| self.positions[usize::from(one)]).min().flatten()
     }
 
-    /// Reads the next changes of some partitions, or the position at which they begin.
+    /// Reads the next changes of some partitions, or their start position if they have none. With
+    /// `at_once`, the read returns even if there are no changes.
     fn read(&self, partitions: PartitionSet, at_once: bool) -> BoxFuture<'static, Result<Changes>> {
         let (keyspace, ctx) = (self.keyspace, self.ctx);
         let range = WatchedRange {
@@ -277,9 +289,11 @@ impl PartitionFollower {
         };
         let mut watch = frontend.resume_watch(ranges, position, ROUND, ctx);
         if at_once {
+            // The position stays the same. Rewinding only makes the watch report without waiting.
             watch.rewind(position);
         }
         async move {
+            // Only `next` also asks earlier owners for the changes from before a move.
             match partitions.len() {
                 1 => watch.next().await,
                 _ => watch.next_of_owner().await,

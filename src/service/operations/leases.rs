@@ -1,7 +1,7 @@
-//! Locks, and loading a missing key only once.
+//! Locks, and stampede protection: a *fill lease* lets only one client load a missing key.
 //!
-//! The replicated state decides who has a lock, or who may fill a key. This module waits for the
-//! others: they look at this node's state again whenever it has changed.
+//! The replicated state decides which client holds a lock or a fill lease (its *claim*). This
+//! module makes the other clients wait: each reads this node's state again whenever it has changed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -68,8 +68,11 @@ pub struct Locked {
 }
 
 impl Frontend {
-    /// Reads a key. If it is missing, either returns the token with which the caller may fill it,
-    /// or waits until another caller has done so. Before it waits, it gets a place by `may_wait`.
+    /// Reads a key. If it is missing, either returns the token of a fill lease, with which the
+    /// caller may fill it, or waits until another caller has filled it.
+    ///
+    /// `may_wait` is called before the first wait. It may refuse, or returns a guard that is kept
+    /// until the end.
     ///
     /// # Errors
     /// As [`Frontend::read`] and [`Frontend::write`], and `DeadlineExceeded` if nobody filled the
@@ -100,6 +103,7 @@ impl Frontend {
             let (claim, value) = answer.found;
             polling.pause();
             let got = |value| self.got(id, answer.revision, answer.clock, value);
+            // A value that expires soon still counts if another client is already refreshing it.
             let is_filled = value.as_ref().is_some_and(|value| {
                 claim.is_some() || !self.expires_within(value, fill.refresh_ms, answer.clock)
             });
@@ -110,7 +114,7 @@ impl Frontend {
                 if place.is_none() {
                     place = Some(may_wait()?);
                 }
-                // This node's state has all that the first read had.
+                // Local reads suffice now: this node's state is at least as new as the first read.
                 consistency = Polling::FRESH;
                 polling.wait_for_change(left.timeout.min(self.longest_pause(id, &key))).await;
                 continue;
@@ -136,7 +140,7 @@ impl Frontend {
         }
     }
 
-    /// Keeps the right to fill a key for so long. `None` gives it back.
+    /// Renews a fill lease for `ttl_ms`. `None` releases it.
     ///
     /// # Errors
     /// As [`Frontend::write`], and [`Rejection::NotHeld`].
@@ -176,7 +180,7 @@ impl Frontend {
         value.deadline.is_some_and(|deadline| deadline.0 <= now.saturating_add_unsigned(ms))
     }
 
-    /// Takes a lock, or waits for it. Before it waits, it gets a place by `may_wait`.
+    /// Takes a lock, or waits for it in its queue. `may_wait` is as in `get_or_claim`.
     ///
     /// # Errors
     /// As [`Frontend::read`] and [`Frontend::write`], [`Rejection::Held`] if the caller does not
@@ -210,6 +214,8 @@ impl Frontend {
         Ok(locked)
     }
 
+    /// Polls until `token` holds the lock, or the wait is over. Meanwhile renews the token's place
+    /// in the queue after each third of its TTL.
     async fn wait_for_lock(
         &self,
         wanted: &LockWait,
@@ -237,7 +243,7 @@ impl Frontend {
             let is_over = now >= end;
             if is_over || kept + keep_after <= now || claim.is_some_and(|held| held.token == token)
             {
-                // This also gives a new holder the whole time to live.
+                // The renewal also gives a new holder its whole TTL.
                 let operation = Operation::KeepLock { name: name.clone(), token, ttl_ms: *ttl_ms };
                 let locked = self.claim(keyspace, None, operation, ctx.remaining(begun)).await?;
                 if is_over || locked.held {
@@ -283,6 +289,7 @@ impl Frontend {
         accepted(self.write(Write { keyspace, session, operation }, ctx).await?.1)
     }
 
+    /// Writes a `Lock` or `KeepLock` operation, and returns its outcome.
     async fn claim(
         &self,
         keyspace: &KeyspaceName,
@@ -298,11 +305,11 @@ impl Frontend {
     }
 }
 
-/// A place in the queue of a lock, which a caller leaves if it goes away.
+/// Leaves the queue of a lock when it is dropped, for example because the client has gone.
 struct LockPlace {
     cache: Arc<dyn Cache>,
     timeout: Duration,
-    /// Leaves the queue. `None` if the caller may know its token.
+    /// The write that leaves the queue. `None` if the client may know its token, and so can go on.
     unlock: Option<Write>,
 }
 

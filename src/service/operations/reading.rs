@@ -1,4 +1,11 @@
-//! Answers a group of reads from one state, as far as the answer's room and the budget allow.
+//! Answers a group of reads from one state, on this shard or on the shard that has the keyspace.
+//!
+//! A small group is one query of the state, and a large one reads a frozen view. The *room* is the
+//! number of bytes that the values of the answer may still have. A read that exceeds the room is
+//! refused or *deferred* ([`Overflow`]): the caller runs that read and all later ones as a new
+//! group. A read is also deferred if the request must restart as a long request.
+//!
+//! A *look* is a read of the elements of a collection ([`CollectionQuery`]).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,7 +37,7 @@ pub(crate) const MAX_ATOMIC_READ_BYTES: usize = crate::state::LARGEST_VALUE_BYTE
 /// The most memory that the elements in the answer to one read take.
 const MAX_LOOK_BYTES: usize = 128 * 1024 * 1024;
 
-/// What a field of a small hash takes at least, with its value.
+/// The least size of a field of a packed hash with its value, to estimate the number of fields.
 const FIELD_BYTES: usize = 16;
 
 threshold! {
@@ -38,12 +45,14 @@ threshold! {
     const QUERY_KEYS = MAX_QUERY_KEYS, at least 2;
 }
 
-/// As `value_bytes` and `overflow` of [`Frontend::execute`].
+/// The bytes of values that the answer may still have, and what happens to a read that exceeds
+/// them.
 pub(super) type Room<'a> = (&'a mut usize, Overflow);
 
 /// The state from which a group is answered.
 enum ReadSource {
-    /// What a query has found, by the index of each key in the group.
+    /// The value of each key of the group, and the elements of collections by the index of their
+    /// key.
     Query(Vec<Option<Versioned>>, BTreeMap<usize, Elements>),
     View(Box<View>),
 }
@@ -71,6 +80,7 @@ impl Frontend {
         )
     }
 
+    /// Answers the reads from this shard. Fails with `Elsewhere` if another shard has the keys.
     async fn read_here(
         &self,
         ReadScope { keyspace, consistency }: ReadScope<'_>,
@@ -92,7 +102,7 @@ impl Frontend {
         Ok(BatchResult::new(revision, clock, results))
     }
 
-    /// Reads from a frozen view, because a query of so many keys would lock the state for too long.
+    /// Reads from a frozen view, because a query of many keys would lock the state for too long.
     async fn read_view(
         &self,
         keyspace: &KeyspaceName,
@@ -113,7 +123,8 @@ impl Frontend {
         let source = ReadSource::View(Box::new(view));
         let results = work.enter(|| self.results(id, source, reads, clock, room));
         if !results.is_empty() {
-            // Only a query tells eviction which keys were used. It must not wait for a move.
+            // Only a query gives eviction its access hints, so query the keys too, and drop the
+            // answers. Without a timeout, the query does not wait for a move.
             let at_once = Ctx { timeout: Duration::ZERO, ..ctx };
             for keys in keys.chunks(MAX_QUERY_KEYS) {
                 let query = Query::Get { keyspace: id, keys: keys.to_vec() };
@@ -124,6 +135,7 @@ impl Frontend {
         Ok(BatchResult::new(revision, clock, results))
     }
 
+    /// Checks that the caller may read each key of `read`.
     pub(super) fn check_read(&self, keyspace: u32, read: &AtomicRead, ctx: Ctx) -> Result<()> {
         let mut keys = read.keys().iter().map(|(key, ..)| Extent::key(key));
         keys.try_for_each(|key| {
@@ -152,6 +164,7 @@ impl Frontend {
             let Some(result) = result else { break };
             results.push(result);
             index += read.keys().len();
+            // Only finished reads count in the tally. The first read is not deferred for its size.
             (tally, reader.may_defer) = (reader.tally, overflow == Overflow::Defer);
         }
         *value_bytes = tally.room;
@@ -168,7 +181,7 @@ fn keys_of(reads: &[&AtomicRead], capacity: usize) -> Vec<Bytes> {
     keys
 }
 
-/// What the reads so far have left of the answer's bytes, and what they have found.
+/// The remaining room of the answer, and the hits and misses of the reads so far.
 #[derive(Clone, Copy)]
 struct Tally {
     room: usize,
@@ -179,6 +192,7 @@ struct Tally {
 /// Makes the results of a group. Its methods return `None` for a read that is deferred.
 struct GroupReader {
     source: ReadSource,
+    /// The time from which remaining TTLs count.
     ttl_clock: UnixMillis,
     overflow: Overflow,
     /// Whether a read without room is deferred. A large answer gets a group of its own.
@@ -187,6 +201,7 @@ struct GroupReader {
 }
 
 impl GroupReader {
+    /// Reads one key, which has this `index` in the group, and subtracts its bytes from the room.
     fn one(&mut self, index: usize, (key, look, part): &KeyRead) -> Option<Completed> {
         let (found, elements) = match &mut self.source {
             ReadSource::Query(values, elements) => (values[index].take(), elements.remove(&index)),
@@ -238,12 +253,14 @@ impl GroupReader {
         Some(done)
     }
 
-    /// If one key is deferred, the results of the keys before it are dropped.
+    /// Reads the keys of one atomic read, from the index `first` on. If one key is deferred, the
+    /// whole read is.
     fn several(&mut self, first: usize, keys: &[KeyRead]) -> Option<Completed> {
         let (mut results, mut bytes, mut shared) = (Vec::with_capacity(keys.len()), 0, 0);
         for (index, key) in (first..).zip(keys) {
             let done = self.one(index, key)?;
             bytes += done.memory_bytes();
+            // Values share their memory with the state. Elements are copied.
             shared += if key.1.is_none() { done.memory_bytes() } else { 0 };
             results.push(match done.outcome {
                 Ok(outcome) => outcome,
@@ -253,7 +270,7 @@ impl GroupReader {
             if bytes > MAX_ATOMIC_READ_BYTES {
                 return self.completed(Err(read_too_large()));
             }
-            // The room no longer bounds the time.
+            // Once the room is used up, only the budget limits the time of this loop.
             if self.tally.room == 0
                 && let Err(error) = budget::check()
             {
@@ -264,6 +281,7 @@ impl GroupReader {
         self.completed(fits.map(|()| Outcome::Txn { succeeded: true, results }))
     }
 
+    /// The result for an outcome. `None` if the read has failed and the request must restart.
     fn completed(&self, outcome: Result<Outcome>) -> Option<Completed> {
         let is_deferred = outcome.is_err() && budget::must_wait();
         (!is_deferred).then_some(Completed { outcome, ttl_clock: self.ttl_clock })

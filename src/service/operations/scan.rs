@@ -2,7 +2,10 @@
 //!
 //! A scan reads a frozen view chunk by chunk, whenever its caller asks for the next one. A slow
 //! client costs the view and one chunk, and no task or queue. Each chunk starts after the last key
-//! of the one before.
+//! of the one before, or continues the elements of a large collection. A scan in pages pauses after
+//! each page, and [`Frontend::resume_scan`] continues it at the same revision.
+//!
+//! A *piece* is one shard's part of the scan of a spread keyspace.
 
 use std::{fmt, ops::Bound, sync::Arc};
 
@@ -79,7 +82,7 @@ impl Scan {
         WatchedRange { prefix, start, end, ..WatchedRange::default() }
     }
 
-    /// The query for its view.
+    /// The query that freezes the scan's view. A piece asks for all partitions of this shard.
     fn query(&self, keyspace: u32) -> FreezeForScan {
         let of = |partitions| FreezeForScan::Partitions(FreezePartitions { keyspace, partitions });
         match (self.partitions, self.keys().needed_partitions()) {
@@ -114,7 +117,7 @@ struct Cursor {
     after: Bytes,
     /// How many more keys to return; `None` for all.
     left: Option<u64>,
-    /// How many elements of the next key were returned.
+    /// How many elements of the next key earlier chunks have returned.
     part: usize,
 }
 
@@ -249,10 +252,12 @@ impl Frontend {
         Ok(ScanView { view: Arc::new(view.at(point.clock)), since })
     }
 
+    /// How many bytes the state has replaced or removed so far. A view may retain all later ones.
     fn released(&self) -> u64 {
         self.cache.replica().released().map_or(0, |released| *released.borrow())
     }
 
+    /// Registers the view with the node's scan views, and starts the scan after the key `after`.
     fn run(
         &self,
         view: ScanView,
@@ -295,7 +300,7 @@ impl RunningScan {
 
     /// Keeps the view for [`Frontend::resume_scan`], and returns the key to continue after.
     pub fn pause(&self) -> Bytes {
-        // Other scans at this point would find the view, too.
+        // Views are found by their point, so other scans would take a partial view for the whole.
         if self.partitions == PartitionSet::ALL {
             self.view.keep(self.point);
         }
@@ -304,6 +309,7 @@ impl RunningScan {
 }
 
 impl Cursor {
+    /// The next chunk of the scan's range, beyond the key `after`.
     fn next(&mut self, view: &View) -> Chunk {
         let (prefix, start, end, after) = (
             self.scan.prefix.clone(),
@@ -348,7 +354,7 @@ impl Cursor {
             let elements = (!self.scan.keys_only).then(|| view.elements(&entry)).flatten();
             let elements = elements.as_deref();
             let found = match elements {
-                // One value would have no times to live.
+                // `whole` packs a large hash into one value, which would lose its fields' TTLs.
                 Some(all) if self.scan.elements && all.has_deadlines() => entry.versioned(),
                 elements => entry.versioned().whole(elements),
             };
@@ -375,7 +381,7 @@ impl Cursor {
             entries.push(ScanEntry {
                 key: key.clone(),
                 value: if has_value { found.value } else { Bytes::new() },
-                // Of a key alone, nobody asks how large it is.
+                // Without the value, a large hash is just a hash.
                 value_type: match self.scan.keys_only {
                     true => found.value_type.seen(),
                     false => found.value_type,

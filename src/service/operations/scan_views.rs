@@ -46,7 +46,7 @@ pub struct ReadPoint {
 #[derive(Debug, Clone)]
 pub(crate) struct ScanView {
     pub(crate) view: Arc<View>,
-    /// How many bytes the state had released when the view was taken.
+    /// How many bytes the state had released (replaced or removed) when the view was taken.
     pub(crate) since: u64,
 }
 
@@ -165,18 +165,20 @@ async fn drop_outdated(views: Weak<ScanViews>, mut released: Option<watch::Recei
     }
 }
 
+/// The views that running scans read, and those that wait for a next page.
 #[derive(Debug, Default)]
 struct Kept {
     /// For further pages. The least recently used is first.
     pages: VecDeque<Page>,
     /// By the number of their [`StreamedView`].
     streamed: BTreeMap<u64, ScanView>,
-    /// The next such number.
+    /// The number of the next `StreamedView`.
     next: u64,
     /// Whether the task [`drop_outdated`] runs.
     is_tended: bool,
 }
 
+/// A view that is kept for the next page of a scan.
 #[derive(Debug)]
 struct Page {
     point: ReadPoint,
@@ -185,6 +187,7 @@ struct Page {
 }
 
 impl Kept {
+    /// Keeps a view for the next page. If the cache is full, the least recently used view goes.
     fn keep(&mut self, point: ReadPoint, held: ScanView, now: Instant) {
         self.outdated(now, 0);
         self.pages.retain(|one| one.point != point);
@@ -194,6 +197,7 @@ impl Kept {
         self.pages.push_back(Page { point, held, used: now });
     }
 
+    /// The view of a point, which becomes the most recently used one.
     fn take_up(&mut self, point: ReadPoint, now: Instant) -> Option<ScanView> {
         self.outdated(now, 0);
         let at = self.pages.iter().position(|one| one.point == point)?;

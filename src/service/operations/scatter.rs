@@ -1,4 +1,10 @@
-//! Executes a group in a spread keyspace: one piece on each shard.
+//! Executes a group of requests when there are several shards.
+//!
+//! A group that one shard can serve runs whole. In a spread keyspace, the group is split into
+//! *pieces*: each piece is a set of partitions of one shard. This file runs the pieces, and merges
+//! their results. A request's *place* is its index in the group. The *room* is the number of bytes
+//! that the values of the answer may still have. A *deferred* request is returned to the caller,
+//! which executes it in a later group.
 //!
 //! # Invariants
 //! - The requests of a partition are in one piece, so they keep their order.
@@ -38,8 +44,8 @@ impl RequestPartitions {
         (0..self.0.len()).filter(|place| piece.has(self.0[*place])).collect()
     }
 
-    /// Puts the results of the pieces in the order of the requests. `None` for a deferred request.
-    /// The second value has the rest: the clock and the revisions.
+    /// Puts the results of the pieces in the order of the requests, with `None` for a deferred
+    /// request. The `BatchResult` beside them has only the clock and the revisions.
     ///
     /// # Errors
     /// If all pieces have failed in the same way.
@@ -69,7 +75,7 @@ impl RequestPartitions {
         Ok((results, all))
     }
 
-    /// The same for reads, up to the first one that is deferred or has no room.
+    /// Gathers the results of reads, up to the first one that is deferred or exceeds the room.
     fn first_that_fit(
         &self,
         pieces: Vec<(PartitionSet, Result<BatchResult>)>,
@@ -107,19 +113,20 @@ impl<'a> Reads<'a> {
         Self { keyspace, consistency, all, places: RequestPartitions(places.collect()) }
     }
 
-    /// A group of those at these places.
+    /// A group of the reads at these places.
     fn at(&self, places: impl IntoIterator<Item = usize>) -> RequestBatch {
         let reads = places.into_iter().map(|place| self.all[place].clone()).collect();
         let operations = Operations::reads(self.consistency, reads);
         RequestBatch { keyspace: self.keyspace.clone(), operations }
     }
 
-    /// The part of the room for those at these places.
+    /// The part of the room for the reads at these places, in proportion to their number.
     fn share(&self, room: usize, places: &[usize]) -> usize {
         room / self.all.len() * places.len()
     }
 }
 
+/// The result of `count` requests that have all failed with `error`.
 fn failed(error: &Error, count: usize) -> BatchResult {
     let results = (0..count).map(|_| Completed::failed(error.clone())).collect();
     BatchResult::new(0, Default::default(), results)
@@ -156,6 +163,7 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let (begun, RequestBatch { keyspace, operations }) = (Instant::now(), group);
+        // Executing the group consumes it, so keep a copy of a group that can be split.
         let copy = match &operations {
             Operations::Reads { consistency, reads, keys: 2.. } => {
                 Some(Operations::reads(*consistency, reads.clone()))
@@ -165,11 +173,13 @@ impl Frontend {
             }
             _ => None,
         };
-        // The owner of a keyspace may know before this node that it is spread.
+        // A single read of one partition needs no split.
         let is_one_slot = || {
             matches!(&operations, Operations::Reads { reads, .. } if reads.len() == 1)
                 && !has_wide_read(&operations)
         };
+        // Unless the group is known to need a split, try it whole. The owner may know before this
+        // node that the keyspace is spread, and then refuses with `Apart`.
         if copy.is_none()
             || self.partition_map(&keyspace).is_none_or(|map| !map.has_slot_rule())
             || is_one_slot()
@@ -185,6 +195,7 @@ impl Frontend {
             Some(Operations::Reads { consistency, reads, .. }) if reads.len() == 1 => {
                 Box::pin(self.read_by_slot(keyspace, consistency, &reads[0], room, work, ctx)).await
             }
+            // Each request runs alone next, so that the wide read takes the arm above.
             Some(operations) if has_wide_read(&operations) => {
                 Ok(BatchResult::deferring(RequestBatch { keyspace, operations }.singly()))
             }
@@ -232,6 +243,7 @@ impl Frontend {
         Ok(BatchResult::new(point.0, point.1, vec![result]))
     }
 
+    /// Runs the pieces of a group of writes on all shards at once.
     async fn scatter_writes(
         &self,
         keyspace: &KeyspaceName,
@@ -244,7 +256,8 @@ impl Frontend {
         let run = async |piece| {
             let (own, mut left) = (places.of(piece), room);
             let mut some = writes.at(&own);
-            // A Take cannot give back what the answer has no room for.
+            // A `Take` (a pop) cannot put back elements that exceed the room, so the pieces divide
+            // its limit between them.
             some.take_room = writes.take_room / writes.takes().max(1) * some.takes().max(1);
             let group =
                 RequestBatch { keyspace: keyspace.clone(), operations: Operations::Writes(some) };
@@ -252,7 +265,7 @@ impl Frontend {
             self.execute_whole(group, &mut left, overflow, work, ctx).await
         };
         let mut pieces = self.split(keyspace, places.partitions(), run).await;
-        // What each piece has deferred, by the place of its first request.
+        // The requests that the pieces have deferred, each as a group at its place.
         let mut deferred: Vec<Option<RequestBatch>> = places.0.iter().map(|_| None).collect();
         for (piece, done) in &mut pieces {
             let Ok(done) = done else { continue };
@@ -271,6 +284,7 @@ impl Frontend {
             if all.deferred.is_empty() {
                 all.results.push(result);
             } else {
+                // This write is applied, but its result must follow an earlier deferred request.
                 let done = BatchResult::new(all.revisions[place], all.clock, vec![result]);
                 let operations = Operations::Done(Box::new(done));
                 all.deferred.push_back(RequestBatch { keyspace: keyspace.clone(), operations });
@@ -279,8 +293,11 @@ impl Frontend {
         Ok(all)
     }
 
-    /// Few values come from all shards at once. Further ones come in turn, within the budget of the
-    /// request: once that has its memory, the pieces may get none of their own.
+    /// Runs the pieces of a group of reads, and defers the reads that do not fit.
+    ///
+    /// A request that holds little memory asks all shards at once. Otherwise, or if that yields no
+    /// result, it asks them in turn within its own budget: while the request holds a memory permit,
+    /// its pieces might not get permits of their own.
     async fn scatter_reads(
         &self,
         reads: Reads<'_>,
@@ -329,6 +346,8 @@ impl Frontend {
         ctx: Ctx,
     ) -> Vec<(PartitionSet, Result<BatchResult>)> {
         let (begun, places, mut pieces) = (Instant::now(), &reads.places, Vec::new());
+        // `left` are the unread partitions, and `alone` those that a shard wants in a request of
+        // their own. `end` is the place of the first deferred read.
         let (mut left, mut alone, mut end) =
             (places.partitions(), PartitionSet::EMPTY, places.0.len());
         while let Some(&first) = places.0[..end].iter().find(|one| left.has(**one))

@@ -25,7 +25,8 @@ use crate::{
 /// change. It also checks then that this node still hears from the leader.
 const REPORT_MS: (u64, u64, u64) = (10, 1000, 60_000);
 
-/// How long another shard waits for changes. It does not learn when the client goes.
+/// The longest wait for changes in one call to another shard, which does not learn when the client
+/// disconnects.
 const LONGEST_CALL: Duration = Duration::from_secs(1);
 
 /// What to watch, and from where.
@@ -35,7 +36,8 @@ pub struct Watch {
     pub ranges: Vec<WatchRange>,
     /// Only changes after this position; `None` for those from now on.
     pub after: Option<Position>,
-    /// Whether a response had that position. Then one in the future belongs to a lost history.
+    /// Whether `after` comes from a response. If such a position is in the future, the cluster has
+    /// lost data.
     pub is_resumed: bool,
     /// How often to report the position while the keys do not change; 0 for the default.
     pub report_ms: u64,
@@ -56,6 +58,7 @@ pub struct RunningWatch {
     ctx: Ctx,
     ranges: Arc<[WatchedRange]>,
     position: Position,
+    /// The pause between two reports of the position while the keys do not change.
     report_pause: Duration,
     /// When the caller last got an answer.
     reported: Option<Instant>,
@@ -130,7 +133,7 @@ impl Frontend {
         Ok(ranges.into())
     }
 
-    /// The position after all writes that were acknowledged, without changes.
+    /// The position after all acknowledged writes, as a `Changes` without changes.
     pub(crate) async fn present_position(
         &self,
         ranges: &Arc<[WatchedRange]>,
@@ -201,7 +204,7 @@ impl RunningWatch {
         Ok(last)
     }
 
-    /// The same, from the shard that has the keyspaces now.
+    /// Waits for the next changes on the shard that has the keyspaces now.
     pub(super) async fn next_of_owner(&mut self) -> Result<Changes> {
         loop {
             self.polling.begin().await;

@@ -1,8 +1,15 @@
-//! How many shards have data: lets the table follow the settings, and drains the other shards.
+//! Sets the number of active shards, and drains the other shards.
 //!
-//! The leader of shard 0 puts the number into its table, and the other shards learn it. It changes
-//! only when all voters of shard 0 have the same setting, so a rolling restart changes it once.
-//! An installation that neither spreads a keyspace nor drains a shard never writes it.
+//! The *active* shards are the first N, which should have data. A shard beyond them is *drained*:
+//! its data move away. N is in the *table*, each shard's replicated record of where keyspaces are.
+//! This file has three jobs, each for a leader:
+//!
+//! - Shard 0 puts the setting `active_shards` into its table, and the other shards learn it. N
+//!   changes only when all voters of shard 0 have the same setting, so a rolling restart changes it
+//!   once. An installation that neither spreads a keyspace nor drains a shard never writes N.
+//! - An inactive shard moves its whole keyspaces away. `rebalance` moves its partitions.
+//! - If a spread keyspace was gathered on a shard that is now inactive, the owner of its partition
+//!   0 changes the keyspace's settings to gather it on shard 0.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -31,7 +38,7 @@ const SETTING_ROUND: Duration = Duration::from_secs(1);
 pub type ActiveSetting = Arc<dyn Fn() -> Option<u32> + Send + Sync>;
 
 impl PlacementDriver {
-    /// Keeps the number of active shards, or drains this shard, for ever.
+    /// Does the three jobs while this node leads, and records why they wait. Never returns.
     pub(super) async fn keep_active(&self) {
         let act = async {
             loop {
@@ -55,9 +62,11 @@ impl PlacementDriver {
         tokio::join!(act, self.read_setting());
     }
 
-    /// Only the setting of shard 0 counts.
+    /// Keeps this node's copy of the setting current. Only the setting of shard 0 counts, and 0
+    /// stands for unknown.
     async fn read_setting(&self) {
         if self.router.number != 0 || self.router.configured.len() <= 1 {
+            // The only shard is active. The nodes of other shards report 0.
             return self.router.host.set_active_shards(u32::from(self.router.number == 0));
         }
         loop {
@@ -68,7 +77,8 @@ impl PlacementDriver {
         }
     }
 
-    /// Proposes the setting of this node, if the table needs it.
+    /// Proposes this node's setting, if the table needs it. A new, empty shard without a max memory
+    /// first gets that of shard 0.
     async fn propose_active(&self, node: &Node) -> Result<()> {
         let wanted = self.router.host.active_shards();
         let state = |table: &ShardTable| (table.active_shards(), table.spread_keyspaces().count());
@@ -80,12 +90,13 @@ impl PlacementDriver {
         }
         self.check_voters(node, wanted).await?;
         if !is_in_use {
+            // Only a check: all shards must serve, and must have finished their upgrade.
             self.upgraded_reports(STEP).await?;
         }
         let cap = node.state().read().limits().cap;
         for shard in 1..wanted {
             let limits = limits_of(&self.serving_report(shard, STEP).await?);
-            // A shard with data has its settings from the operator.
+            // A shard that has data, or was active before, keeps the operator's settings.
             if cap > 0 && limits.cap == 0 && limits.bytes == 0 && shard >= present.unwrap_or(1) {
                 let set = Command::new(Operation::SetLimits { cap, evict: false });
                 self.router.write_on(shard, set, Repeat::Safe, STEP).await.map_err(|error| {
@@ -96,6 +107,7 @@ impl PlacementDriver {
         }
         self.router.step(ShardStep::SetActive(wanted), STEP).await?;
         tracing::info!(shards = wanted, "the log has the number of active shards");
+        // Has the other shards learn the new table.
         self.router.spread(0).await;
         Ok(())
     }
@@ -121,8 +133,9 @@ impl PlacementDriver {
         Err(Error::Unavailable(why))
     }
 
-    /// Lets a keyspace that was gathered on a drained shard stay on shard 0, also if that shard
-    /// comes back. The owner of partition 0 does.
+    /// Changes the settings of one keyspace from gathering on a drained shard to gathering on shard
+    /// 0, so that it stays there if the drained shard comes back. Only the owner of the keyspace's
+    /// partition 0 can change its settings.
     async fn gather_elsewhere(&self) -> Result<()> {
         let step = self.router.with_table(|table| {
             let is_own = |id: &u32| table.first_owner(*id) == Some(self.router.number);
@@ -133,26 +146,29 @@ impl PlacementDriver {
         });
         let Some(step) = step.flatten() else { return Ok(()) };
         match self.router.step(step, STEP).await {
-            // Its next owner does it.
+            // Partition 0 is moving. Its next owner takes this step.
             Err(Error::Rejected(Rejection::Frozen | Rejection::Elsewhere { .. })) => Ok(()),
             done => done,
         }
     }
 
-    /// If this shard is not active, sends its next ordinary keyspace to the shard with the most
-    /// free memory. One at a time, so that the reports are current.
+    /// If this shard is not active, requests the move of its next whole keyspace to the shard with
+    /// the most free memory. One keyspace moves at a time, so that the targets' reports are
+    /// current.
     async fn drain(&self) -> Result<()> {
         let own = self.router.with_table(|table| {
             let active = table.active_shards().filter(|active| self.router.number >= *active)?;
             let own = table.placements().filter(|one| one.shard == self.router.number);
             let own = own.filter(|one| !table.is_dividing(one.id));
+            // The id, the name, the target of a move in progress, and the freeze.
             let own = own.map(|one| (one.id, one.name.to_owned(), one.target(), one.frozen));
             Some((active, own.collect::<Vec<_>>()))
         });
         let Some((active, own)) = own.flatten() else { return Ok(()) };
         let targets = self.targets_by_room(active);
         if let Some((id, name, Some(target), frozen)) = own.iter().find(|one| one.2.is_some()) {
-            // Its target may be down, or drained too by now.
+            // A move is in progress. If its target is down or drained by now, cancel the move, so
+            // that the next round chooses another target.
             let has_better = frozen.is_none() && !targets.is_empty() && !targets.contains(target);
             return if has_better {
                 self.request_move(*id, name, None, STEP).await
@@ -172,7 +188,7 @@ impl PlacementDriver {
         first_error.map_or(Ok(()), Err)
     }
 
-    /// The active shards that serve. That with the most free memory comes first.
+    /// The active shards that serve, ordered by free memory, the most first.
     fn targets_by_room(&self, active: u32) -> Vec<u32> {
         let heard = self.router.heard.lock();
         let mut all: Vec<_> =

@@ -21,7 +21,8 @@ use crate::{
 pub(super) const SCRIPTS: [&str; 2] = [SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE];
 
 impl PlacementDriver {
-    /// The report of a shard that should get a keyspace.
+    /// Checks that a shard may get a keyspace: it exists, serves, and is active. Returns its
+    /// report.
     pub(super) async fn target(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         let report = self.serving_report(shard, ctx).await?;
         match self.router.with_table(ShardTable::active_shards).flatten() {
@@ -42,6 +43,7 @@ impl PlacementDriver {
                  shows all; docs/shards.md says how to add one"
             )));
         }
+        // This shard's own problem matters only if it has kept the shard from getting a table.
         let own = self.router.problem().filter(|_| self.router.with_table(|_| ()).is_none());
         let report = self.router.fresh_report(shard, ctx).await?;
         match (own, &report.problem) {
@@ -81,7 +83,7 @@ impl PlacementDriver {
         if let Outcome::KeyspaceCreated { id } = applied.outcome {
             self.router.confirm_change(id, [0, shard].into(), ctx.remaining(begun)).await?;
         }
-        // Each node also finds the keyspace when it is first used.
+        // Has all shards learn the new keyspace. If that fails, they learn it at its first use.
         let _ = tokio::join!(
             self.router.spread(0),
             self.router.learn_from(0, Ctx::within(REPORT_TIMEOUT))
@@ -89,8 +91,8 @@ impl PlacementDriver {
         Ok(applied)
     }
 
-    /// Lets a keyspace move to a shard, or gives its move up. Returns once its shard has the wish.
-    /// A spread keyspace is gathered there.
+    /// Requests the move of a keyspace to `target`, or cancels its move if that is `None`. Returns
+    /// once the source shard has committed the request. A spread keyspace is gathered on `target`.
     ///
     /// # Errors
     /// `Invalid` if it cannot move there, and `Unavailable` if a shard does not serve.
@@ -175,6 +177,7 @@ impl PlacementDriver {
     }
 }
 
+/// Adds to an `Unavailable` error that the move has not begun.
 fn not_begun(error: Error) -> Error {
     match error {
         Error::Unavailable(why) => Error::Unavailable(format!("the move has not begun: {why}")),
@@ -182,6 +185,7 @@ fn not_begun(error: Error) -> Error {
     }
 }
 
+/// Refuses the keyspaces that must stay on shard 0.
 fn check_may_leave(name: &str) -> Result<()> {
     if name != DEFAULT_KEYSPACE_NAME && !SCRIPTS.contains(&name) {
         return Ok(());
@@ -192,9 +196,10 @@ fn check_may_leave(name: &str) -> Result<()> {
     )))
 }
 
-/// Checks that a shard has room for a keyspace with this cap and size.
+/// Checks that the shard with the report `of` has memory for a keyspace with this max memory
+/// (`cap`) and size.
 fn check_room(name: &str, cap: u64, bytes: u64, shard: u32, of: &Report, id: u32) -> Result<()> {
-    // What is left of an earlier move has its room already.
+    // If the shard still has a copy from an earlier move, the memory is already reserved.
     let Some(available) = of.available_bytes.filter(|_| counts(of, id).is_none()) else {
         return Ok(());
     };

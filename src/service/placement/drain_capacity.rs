@@ -1,8 +1,8 @@
 //! Keeps a drain from evicting keys of a spread keyspace.
 //!
-//! A partition leaves a draining shard only if its target has free memory for all that the
-//! draining shards must still send there. All sources judge the same sum, so they cannot each take
-//! the same free memory.
+//! A *drain* moves all data off a shard that is no longer active. A partition leaves such a shard
+//! only if the keyspace's max memory on the target can hold all that the draining shards must still
+//! send there. All sources check the same sum, so they cannot each take the same free memory.
 
 use super::{PlacementDriver, rebalance::usable};
 use crate::{
@@ -44,10 +44,12 @@ impl PlacementDriver {
             }
         };
         let cap = there.spread(id).map_or(0, |spread| spread.cap);
+        // The setting `drain_evicts` of shard 0 counts for all shards.
         if !can_evict || cap == 0 || heard.get(&0).is_some_and(|first| first.report.drain_evicts) {
             return Ok(());
         }
-        // A partition that can never fit has its own obstacle.
+        // Sum up what the target has, what this shard sends, and what the other sources send. A
+        // partition that can never fit is left out: `rebalance` refuses it.
         let own = own.iter().filter(|(to, bytes)| *to == target && *bytes <= usable(cap));
         let mut needed = own_bytes(&there.report, id) + own.map(|(_, bytes)| bytes).sum::<u64>();
         let is_source = |shard: u32| {

@@ -1,8 +1,13 @@
-//! Lets the table of this shard follow its settings, and what the other shards know.
+//! Runs the tasks of the placement driver, and keeps this shard's table up to date.
 //!
-//! Every node asks each other shard for its report, a few times a second. The leader proposes what
-//! follows from it. Nobody pushes a table, so a cluster becomes a shard only if it answers at an
-//! address from the settings.
+//! The *table* is the shard's replicated record of all shards and of where keyspaces are. The
+//! leader proposes the addresses from its settings. Every node also asks each other shard for its
+//! report a few times a second, and the leader proposes the steps that follow from the table in
+//! that report: it admits the other shard's cluster, learns from its table, and drops abandoned
+//! copies.
+//!
+//! Nobody pushes a table, so a cluster becomes a shard only if it answers at an address from the
+//! settings.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +37,7 @@ use crate::{
 };
 
 impl PlacementDriver {
-    /// Follows the other shards and moves keyspaces, for ever.
+    /// Polls the other shards, and runs all tasks of placement. Never returns.
     pub async fn run(self: Arc<Self>) {
         let mut rounds = interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -52,7 +57,7 @@ impl PlacementDriver {
                 following.extend(new.map(|shard| self.follow(shard)));
             }
         };
-        // One copy at a time. A decision never waits for it.
+        // This shard sends one copy at a time. The decision of a frozen move needs no turn.
         let turn = Semaphore::new(1);
         tokio::join!(
             follow,
@@ -66,6 +71,7 @@ impl PlacementDriver {
         );
     }
 
+    /// Proposes the settings whenever they differ from the table, while this node leads.
     async fn keep_addresses(&self) {
         loop {
             let node = self.router.next_round_as_leader().await;
@@ -76,14 +82,15 @@ impl PlacementDriver {
         }
     }
 
-    /// Proposes the settings of this node, if the table differs. Only the leader can. A new cluster
-    /// must not open before.
+    /// Proposes this node's shard number, cluster id and shard addresses, if the table differs.
+    /// Only the leader can. A new cluster must not open before this has succeeded.
     ///
     /// # Errors
     /// If the proposal fails, or the cluster cannot be a shard yet.
     pub async fn propose_settings(&self, node: &Node) -> Result<()> {
         let (shard, addresses) = (self.router.number, self.router.configured.clone());
         let Some(cluster) = node.peers().cluster().map(|cluster| cluster.0) else { return Ok(()) };
+        // A reserved cluster id in the table fences all members for good.
         let cluster = match self.router.is_replaced() {
             true if self.router.is_abandoned() => ShardTable::ABANDONED,
             true => ShardTable::FENCED,
@@ -131,7 +138,7 @@ impl PlacementDriver {
         }
     }
 
-    /// Asks a shard again and again, until it is none any more. Returns its number.
+    /// Polls a shard until it is removed from the installation. Returns its number.
     async fn follow(&self, shard: u32) -> u32 {
         while self.router.others().contains(&shard) {
             if let Err(error) = self.hear(shard).await {
@@ -144,9 +151,10 @@ impl PlacementDriver {
         shard
     }
 
-    /// Asks a shard once. The leader takes the steps that follow.
+    /// Asks a shard for its report once, and fences this node if the report shows that its cluster
+    /// was replaced. The leader also proposes the steps that follow from the report.
     async fn hear(&self, shard: u32) -> Result<()> {
-        // Before the question, so that the answer is the later one.
+        // Read before the call, so that the other shard's table (`told`) is the later one.
         let own = self.router.host.node().and_then(|node| node.state().read().told());
         let recovery_age_ms = self.router.recovery_age_ms();
         let (told, report) =
@@ -190,7 +198,8 @@ impl PlacementDriver {
     }
 }
 
-/// What a shard does after another one has told its table. `own` is as of before the question.
+/// The steps that this shard takes after it has received the table `told` of another shard. `own`
+/// must be older than `told`. `level` is this shard's feature level.
 fn steps_after(own: &ShardTable, told: ShardTable, level: u32) -> Vec<ShardStep> {
     let (me, shard, cluster) = (own.shard(), told.shard(), told.cluster());
     if !own.accepts(&told) {
@@ -204,6 +213,7 @@ fn steps_after(own: &ShardTable, told: ShardTable, level: u32) -> Vec<ShardStep>
         return vec![ShardStep::Withdraw];
     }
     let told = told.at_level(level);
+    // Whether the other shard owns the keyspace or partition, and no longer moves it here.
     let is_given_up = |keyspace, partition| {
         let placement = told.placement_at(keyspace, partition);
         // Every shard knows where a partition should go, but only its owner knows of a freeze.

@@ -1,12 +1,13 @@
-//! Takes keyspaces to other shards, on the leader of their own. A partition moves the same way.
+//! Moves a keyspace or a partition to another shard. This runs on the leader of the source shard.
 //!
 //! # Flow
-//! 1. Send all of the keyspace, and then what has changed meanwhile, until that is little.
-//! 2. Freeze it, and send the rest.
-//! 3. Ask the target to decide, and learn its decision.
+//! 1. Copy in *rounds*. The first round sends all keys, and each later one sends the changes since
+//!    the previous round, until a round is small.
+//! 2. Freeze the keyspace, and send the last changes.
+//! 3. Ask the target to decide whether it takes the keyspace, and learn its decision.
 //!
-//! Clients wait from the freeze on. The leader keeps nothing that matters: a new one that finds a
-//! keyspace frozen goes on with step 3, and otherwise begins again.
+//! Clients wait from the freeze on. The leader keeps no state that matters: a new leader that finds
+//! a keyspace frozen continues with step 3, and otherwise begins again.
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
@@ -45,18 +46,18 @@ threshold! {
     /// After a round of so few bytes, another one would not shorten the freeze.
     const LEAST_BYTES = 16 * 1024, at least 64;
 }
-/// How long the target may take for a batch. It may have to elect a leader.
+/// The timeout of a batch before the freeze. The target may have to elect a leader.
 const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
-/// After a batch, the leader rests so many times as long as it took, and leaves that to clients.
+/// The initial pause after a batch, as a multiple of the batch's duration. It leaves time for
+/// clients.
 const REST: f64 = 1.0;
-/// The first round goes on in a new frozen copy once the old one retains this part of the usable
-/// memory.
+/// The first round continues in a new snapshot once the old one retains 1/32 of the usable memory.
 const RETAINED_PART: u64 = 32;
 threshold! {
     /// Each such copy is for at least so many bytes of further keys.
     const LEAST_STEP_BYTES = 4 * 1024 * 1024, at least 4096;
 }
-/// For how long one batch may keep the writes of this shard waiting for memory.
+/// How long a call to the target may block this shard's writes, which wait for the copy's memory.
 const BLOCKING: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(1);
@@ -78,6 +79,7 @@ impl Moved {
 /// How fast a copy goes. It gets faster while the keyspace changes too fast for it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Throttle {
+    /// The pause after a batch, as a multiple of the batch's duration.
     rest: f64,
     batch_bytes: usize,
     /// The keyspace is only frozen after a round with at most so many bytes.
@@ -90,14 +92,16 @@ impl Throttle {
         Self { rest: REST, batch_bytes: bytes, few_bytes: bytes }
     }
 
-    /// Whether to freeze after a round of so many bytes. Clients wait for what changes during the
-    /// last round, so there are more rounds as long as they get smaller.
+    /// Whether to freeze after a round of `bytes`, which followed a round of `before` bytes.
+    /// Clients wait for the changes made during this round, so rounds continue while they shrink by
+    /// at least a quarter.
     fn freezes_after(self, bytes: usize, before: usize) -> bool {
         bytes <= self.few_bytes
             && (LEAST_BYTES.reached_if(bytes <= LEAST_BYTES.get()) || bytes > before / 4 * 3)
     }
 
-    /// The pace after a round that has not halved what is left. In the end, clients wait longer.
+    /// The throttle after a round that was more than half of the previous one. First the pauses
+    /// end, then the batches grow, and at last a longer freeze is accepted.
     fn faster(self) -> Self {
         match self {
             Self { rest, .. } if rest > 0.0 => Self { rest: (rest - 1.0).max(0.0), ..self },
@@ -115,16 +119,17 @@ struct Copying<'a> {
     node: &'a Node,
     moved: Moved,
     target: u32,
-    /// `None` while a thread has it.
+    /// What the target has received so far. `None` while a thread makes the batches of a round.
     run: Option<CopyRun>,
     /// The target's revision after the last batch.
     revision: u64,
-    /// The highest offset that deadlines have got.
+    /// The highest clock offset that was added to expiry times, in milliseconds.
     latest_ms: i64,
 }
 
 impl PlacementDriver {
-    /// Moves the keyspaces that should, for ever.
+    /// Carries out the requested moves of whole keyspaces while this node leads. Never returns. A
+    /// copy must hold `turn`.
     pub(super) async fn move_keyspaces(&self, turn: &Semaphore) {
         let (mut busy, mut moves) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
@@ -145,7 +150,8 @@ impl PlacementDriver {
         }
     }
 
-    /// Tries until a keyspace has moved, the move is given up, or this node leads no more.
+    /// Retries until a keyspace has moved, the move is cancelled, or this node no longer leads.
+    /// Returns `id`.
     async fn move_keyspace(&self, node: &Node, id: u32, turn: &Semaphore) -> u32 {
         let note =
             |obstacle| self.router.obstacles.moves.lock().insert(id, obstacle).map(|last| last.why);
@@ -156,7 +162,7 @@ impl PlacementDriver {
             let moved = if let Some(number) = frozen {
                 self.decide(whole, number, target).await
             } else if let Ok(_turn) = timeout(ROUND, turn.acquire()).await {
-                // Waiting in the queue gives it the turn between two partitions of a rebalance.
+                // `acquire` queues, so this move gets the turn before the next partition does.
                 self.copy(node, whole, target, &mut throttle).await
             } else {
                 note(Obstacle::queued("another keyspace of its shard moves first".into()));
@@ -182,7 +188,8 @@ impl PlacementDriver {
         id
     }
 
-    /// Where a keyspace or a partition of this shard goes, and the number of its freeze if any.
+    /// The target shard of a keyspace or a partition of this shard, and the number of its freeze if
+    /// it is frozen. `None` unless it is moving.
     pub(super) fn destination(&self, moved: Moved) -> Option<(u32, Option<u64>)> {
         self.router.with_table(|table| {
             let placement = table.placement_at(moved.keyspace, moved.partition);
@@ -226,6 +233,7 @@ impl PlacementDriver {
             .map(drop)
     }
 
+    /// One attempt at all three steps. `run` is a random id for its copy on the target.
     async fn run_copy(
         &self,
         node: &Node,
@@ -246,7 +254,8 @@ impl PlacementDriver {
             copy.compare_clocks().await?;
             let bytes = copy.round(throttle).await?;
             if copy.run.as_ref().is_some_and(CopyRun::is_paused) {
-                // Clients write much, and each change is sent once more.
+                // The snapshot retained too much, so clients write a lot. Stop pausing between
+                // batches, because each change must be sent once more.
                 throttle.rest = 0.0;
                 continue;
             }
@@ -266,12 +275,13 @@ impl PlacementDriver {
                 STEP,
             )
             .await?;
-        // A key that has just expired here must not come back there.
+        // A key that has just expired here must not come back on the target, so the decision waits
+        // until the key has expired there too.
         let expired_there = Instant::now() + late;
         let Some((_, Some(number))) = self.destination(moved) else {
             return Err(Rejection::OutOfStep.into());
         };
-        // Without the rest, the target decides that the keyspace stays.
+        // If the last round fails, the decision still ends the freeze: the keyspace stays here.
         let completed = copy
             .round(&mut Throttle { rest: 0.0, batch_bytes: MAX_BATCH_BYTES.get(), ..*throttle })
             .await;
@@ -304,7 +314,7 @@ impl PlacementDriver {
         Ok(())
     }
 
-    /// Has the target decide a move, and learns the decision.
+    /// Has the target decide the move with the freeze `number`, and learns the decision.
     pub(super) async fn decide(&self, moved: Moved, number: u64, target: u32) -> Result<()> {
         let Moved { keyspace, partition } = moved;
         let cluster = self.router.with_table(ShardTable::cluster).ok_or(Rejection::OutOfStep)?;
@@ -339,8 +349,9 @@ impl PlacementDriver {
 }
 
 impl Copying<'_> {
-    /// Finds the offset for the deadlines of the next round, because the clocks drift during a long
-    /// copy. It errs on the late side. Returns how much later than here a key may expire there.
+    /// Measures the offset of the target's clock, which the next round adds to expiry times. The
+    /// clocks drift during a long copy. The offset errs on the late side. Returns how much later a
+    /// key may expire on the target than here.
     async fn compare_clocks(&mut self) -> Result<Duration> {
         let (hold, ahead) = (Hold::frozen(), self.driver.router.clock_ahead_ms(self.target, STEP));
         let (least, most) = unless_in_the_way(&hold, ahead).await?.into_inner();
@@ -350,13 +361,15 @@ impl Copying<'_> {
         Ok(Duration::from_millis(late_ms).min(STEP.timeout))
     }
 
-    /// Brings the target's copy to the present state. Returns how many bytes that took.
+    /// Sends the difference between the target's copy and the present state, unless the round
+    /// pauses because its snapshot retains too much memory. Returns the bytes sent.
     async fn round(&mut self, throttle: &mut Throttle) -> Result<usize> {
         let (hold, released) = (Hold::frozen(), self.node.state().released());
         let (now, budget) = {
             let machine = self.node.state().read();
             (machine.departing(self.moved.keyspace, self.moved.partition), machine.limits().budget)
         };
+        // `released` counts the bytes that the state has replaced, which the snapshot may retain.
         let most = *released.borrow() + budget / RETAINED_PART;
         let must_pause = move |bytes| {
             LEAST_STEP_BYTES.reached_if(
@@ -396,7 +409,7 @@ impl Copying<'_> {
                 (Err(Error::Invalid(why)), Some(key)) => return Err(self.too_large(&key, &why)),
                 (written, _) => written?.revision,
             };
-            // A slow batch usually means a slow disk, which a rest does not help.
+            // The pause is bounded: a slow batch usually means a slow disk, which no pause helps.
             rest = begun.elapsed().min(ROUND / 5).mul_f64(throttle.rest);
             self.driver.router.obstacles.moves.lock().remove(&self.moved.keyspace);
         }
@@ -417,7 +430,8 @@ impl Copying<'_> {
     }
 }
 
-/// Waits for the target, but gives the copy up if that keeps the writes of this shard waiting.
+/// Waits for the target's `answer`. Fails if that takes long while this shard's writes wait for the
+/// memory that the copy retains (`hold`).
 async fn unless_in_the_way<T>(hold: &Hold, answer: impl Future<Output = Result<T>>) -> Result<T> {
     let mut answer = pin!(answer);
     loop {
@@ -437,7 +451,7 @@ async fn unless_in_the_way<T>(hold: &Hold, answer: impl Future<Output = Result<T
 
 impl Drop for Copying<'_> {
     fn drop(&mut self) {
-        // It may have the last copy of the keyspace.
+        // The run may hold the last snapshot of the keyspace, which is slow to free.
         self.node.state().free(self.run.take().map(CopyRun::into_garbage).unwrap_or_default());
     }
 }

@@ -26,7 +26,7 @@ pub struct SpreadProgress {
     pub undivided_keys: Option<u64>,
     /// How many partitions must still move.
     pub moves_left: u32,
-    /// Why the work does not go on.
+    /// Why the spread or the gather is not making progress.
     pub waiting: Option<String>,
     /// `None` until shard 0 has set it.
     pub active_shards: Option<u32>,
@@ -58,10 +58,11 @@ impl PlacementDriver {
         all
     }
 
-    /// Records an event whenever the moves of a spread keyspace have ended, for ever. Only the
-    /// leader of shard 0 does.
+    /// Records an event whenever all partitions of a spread keyspace have reached their shards.
+    /// Only the leader of shard 0 does this.
     pub(super) async fn record_spreads(&self) {
-        // What was complete when this node began to lead is no news.
+        // The last event of each keyspace. A new leader begins with those of its table, so that it
+        // does not record moves that ended earlier.
         let mut known: Option<BTreeMap<u32, Kind>> = None;
         if self.router.number != 0 {
             return;
@@ -102,10 +103,12 @@ fn ended_moves(table: &ShardTable) -> BTreeMap<u32, Kind> {
     ended.filter_map(|id| Some((id, event(id)?))).collect()
 }
 
-/// `None` if the keyspace was dropped.
+/// The progress of one keyspace, by this shard's table `own` and the reports. `None` if the
+/// keyspace was dropped.
 fn progress(reports: &Reports<'_>, own: &ShardTable, id: u32) -> Option<SpreadProgress> {
     let name = own.name(id)?.to_owned();
     let spread = [own].into_iter().chain(reports.tables()).find(|table| table.is_spread(id));
+    // No table has partitions yet, so the owner is still dividing the keys.
     let Some(table) = spread else {
         let table = reports.tables().find(|table| table.is_dividing(id))?;
         let owner = reports.of(table.shard());
@@ -118,6 +121,7 @@ fn progress(reports: &Reports<'_>, own: &ShardTable, id: u32) -> Option<SpreadPr
         });
     };
     let (active_shards, gathers_at) = (table.active_shards(), table.gathers_at(id));
+    // Whether the table has the number of active shards from the setting, or needs none.
     let follows_setting =
         gathers_at.is_some() || active_shards == Some(reports.of(0).report.active_shards);
     let trouble =
@@ -128,6 +132,7 @@ fn progress(reports: &Reports<'_>, own: &ShardTable, id: u32) -> Option<SpreadPr
         trouble(shard).or_else(|| stated(&counts(&reports.of(shard).report, id)?.waiting))
     };
     let of_setting = || trouble(0).or_else(|| stated(&reports.of(0).report.waiting));
+    // Whether a shard has the same plan, and knows of no partition that must still move.
     let knows_the_end =
         |other: &ShardTable| table.agrees_with(other, id) && misplaced(other, id).next().is_none();
     Some(SpreadProgress {

@@ -1,7 +1,8 @@
-//! Takes the partitions of this shard to the shards where they should be, on its leader.
+//! Moves the misplaced partitions of this shard to their shards. This runs on the leader.
 //!
-//! There is no scheduler. Each table says where each partition should be, and each leader sends
-//! its misplaced ones, one after the other. A new leader simply goes on.
+//! There is no scheduler. The shard table says where each partition should be, and each leader
+//! sends its misplaced ones, one after the other. A new leader simply continues. This file chooses
+//! the next partition, or records the obstacle that keeps it here. `mover` carries out the move.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,30 +28,31 @@ use crate::{
     state::{Placement, Policy, ShardTable},
 };
 
-/// A shard receives partitions from at most so many others at a time.
+/// The most shards from which a shard receives partitions at a time.
 const MAX_SOURCES: usize = 2;
-/// A keyspace that cannot evict keeps this part of its cap free for the writes of clients.
+/// Moves leave 1/10 of the max memory of a keyspace that cannot evict free for clients.
 const FREE_PART: u64 = 10;
 
 /// The pause after a copy has not fitted into its target, where it may have evicted keys.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 
-/// Failed attempts by keyspace and target, each with the time of the next one, and its cause.
+/// For a keyspace and a target shard: the time of the next attempt, and why the last one failed.
 type Failures = BTreeMap<(u32, u32), (Instant, String)>;
 
 impl PlacementDriver {
-    /// Moves the partitions that should, for ever.
+    /// Moves misplaced partitions while this node leads. Never returns. A copy must hold `turn`.
     pub(super) async fn move_partitions(&self, turn: &Semaphore) {
         let sending = Mutex::new(None);
         tokio::join!(self.send_partitions(turn, &sending), self.decide_partitions(&sending));
     }
 
+    /// Moves one partition after the other. `sending` names the one in progress.
     async fn send_partitions(&self, turn: &Semaphore, sending: &Mutex<Option<Moved>>) {
         let mut failures = Failures::new();
         loop {
             let node = self.router.next_round_as_leader().await;
             while let Some((moved, target)) = self.next_partition(node, &mut failures) {
-                // A whole keyspace moves first.
+                // Does not queue for the turn, so that a whole keyspace moves first.
                 let Ok(_turn) = turn.try_acquire() else { break };
                 *sending.lock() = Some(moved);
                 let sent = self.copy(node, moved, target, &mut Throttle::first()).await;
@@ -64,7 +66,8 @@ impl PlacementDriver {
         }
     }
 
-    /// Ends the freezes that an earlier leader or a failed attempt has left.
+    /// Has the targets decide the partitions that an earlier leader or a failed attempt left
+    /// frozen.
     async fn decide_partitions(&self, sending: &Mutex<Option<Moved>>) {
         let frozen = |table: &ShardTable| {
             let all = table.spread_keyspaces().flat_map(|id| table.partitions(id));
@@ -96,6 +99,8 @@ impl PlacementDriver {
         failures.retain(|_, (next, _)| Instant::now() < *next);
         let is_misplaced =
             |one: &Placement<'_>| one.shard == self.router.number && one.target().is_some();
+        // Copy the table if there is work, and forget the obstacles of spread keyspaces without
+        // any.
         let table = self.router.with_table(|table| {
             let has_work =
                 |id| node.is_leader() && table.partitions(id).any(|it| is_misplaced(&it));
@@ -131,6 +136,8 @@ impl PlacementDriver {
         None
     }
 
+    /// Records why a keyspace's partitions wait. Logs the first obstacle, and the change to a
+    /// stall.
     fn note_obstacle(&self, id: u32, obstacle: Obstacle) {
         let (why, is_stalled) = (obstacle.why.clone(), obstacle.is_stalled);
         if self
@@ -157,7 +164,8 @@ pub(super) fn usable(cap: u64) -> u64 {
     if cap == 0 { u64::MAX } else { cap - cap / FREE_PART }
 }
 
-/// Checks that a partition of so many bytes may begin to move. `Err` says why not, for operators.
+/// Checks that the partition `one`, of size `bytes`, may begin to move to `target`. `heard` has the
+/// last reports of the other shards. `Err` says why not, for operators.
 fn check_move(
     own: &ShardTable,
     heard: &BTreeMap<u32, Heard>,
@@ -181,7 +189,8 @@ fn check_move(
             other.shard()
         )));
     }
-    // A source whose copy is there goes on, so that sources never wait for each other.
+    // A source that already has a copy on the target continues, so that sources never wait for each
+    // other.
     let copies = told.copies().filter_map(|(id, partition, _)| told.placement_at(id, partition));
     let sources: BTreeSet<u32> = copies.map(|copy| copy.shard).collect();
     let serves = |shard: &&u32| heard.get(shard).is_some_and(|heard| heard.serving().is_ok());

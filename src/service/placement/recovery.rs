@@ -8,9 +8,9 @@ use crate::{error::Result, service::routing::learning::STEP, state::RecoveryPrev
 /// What a recovery of this node would keep.
 #[derive(Debug)]
 pub struct RecoveryPlan {
-    /// By what the shards that answer know.
+    /// The preview, based on this node's log and the tables of the shards that responded.
     pub outlook: RecoveryPreview,
-    /// The shards that do not answer. They may know of more keyspaces.
+    /// The shards that did not respond. They may know of more keyspaces.
     pub silent: Vec<u32>,
 }
 

@@ -1,4 +1,7 @@
-//! What administrators ask of a spread keyspace. The caller has checked their rights.
+//! An administrator's requests to spread a keyspace over the active shards, or to gather it on one.
+//!
+//! This file checks a request, and commits it on the owner of partition 0. `rebalance` then moves
+//! the partitions. The caller has checked the permissions.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,7 +26,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How a keyspace is spread.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SpreadOptions {
-    /// The counted requests that the slot rule would refuse. With any, the rule does not begin.
+    /// How many requests across hash slots the nodes have counted in the keyspace. These would fail
+    /// once it is spread, so any number above 0 prevents a new spread.
     pub cross_slot: u64,
     /// Whether a MULTI in several slots is split, and not refused; `None` leaves that as it is.
     pub splits_multi: Option<bool>,
@@ -48,7 +52,8 @@ impl PlacementDriver {
                  spread the keyspace that has the data"
             )));
         }
-        // A shard knows only its own divisions.
+        // Count the spread keyspaces in all reports: only its owner knows that one is being
+        // divided.
         let mut others = BTreeSet::new();
         for report in self.upgraded_reports(ctx).await? {
             others.extend(report.spread.iter().map(|one| one.id));
@@ -58,6 +63,7 @@ impl PlacementDriver {
                 Rejection::TooMany { what: Bounded::Spread, limit: MAX_SPREAD as u64 }.into()
             );
         }
+        // A cluster that has never had other shards has no table yet.
         if self.router.with_table(|_| ()).is_none() {
             let cluster = self.router.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
             self.router.step(ShardStep::BeginTable(cluster), ctx.remaining(begun)).await?;
@@ -115,7 +121,8 @@ impl PlacementDriver {
         self.step_at_owner(id, step, ctx.remaining(begun)).await
     }
 
-    /// The reports of all shards, if they serve, and can read a table with partitions.
+    /// The reports of all shards. Fails unless each serves, and has the feature level for
+    /// spreading.
     pub(super) async fn upgraded_reports(&self, ctx: Ctx) -> Result<Vec<Report>> {
         let shards = 0..=self.router.numbers().into_iter().fold(0, u32::max);
         let check = |shard| async move {
@@ -131,7 +138,8 @@ impl PlacementDriver {
         try_join_all(shards.map(check)).await
     }
 
-    /// Takes the step that follows from the table of the shard that changes a keyspace's settings.
+    /// Commits a change of a keyspace's settings on the owner of partition 0, and waits until all
+    /// owners have it. `step` makes the change from that shard's table; `None` if none is needed.
     async fn step_at_owner(
         &self,
         id: u32,
@@ -145,7 +153,8 @@ impl PlacementDriver {
             let table = table_of(&report)?.ok_or(OutOfStep)?;
             let owner = table.first_owner(id).ok_or(Rejection::NoKeyspace)?;
             let done = if owner == shard {
-                // An earlier attempt may have reached only this shard.
+                // Still confirm the change below: an earlier attempt may have reached only this
+                // shard.
                 let Some(step) = step(&table)? else { break };
                 self.router.step_on(shard, step, ctx.remaining(begun)).await
             } else {
@@ -179,6 +188,7 @@ fn step_to_spread(
              move with `larder keyspace move {name} --cancel`"
         )));
     }
+    // `present` is `None` unless the keyspace is spread or being divided.
     let present = table.splits_multi(keyspace);
     let splits_multi = splits_multi.or(present) == Some(true);
     let has_begun = present.is_some() && table.gathers_at(keyspace).is_none();

@@ -1,4 +1,5 @@
-//! The shards of an installation, as operators see them.
+//! Builds the status of all shards for operators, from this shard's table and the last report of
+//! each shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ pub struct ShardStatus {
     pub number: u32,
     /// The id of its own cluster; empty if it is unknown.
     pub cluster_id: String,
-    /// Whether it has answered the last question. If not, the rest is what is last known.
+    /// Whether it responded to the last poll. If not, the other fields are the last known values.
     pub answers: bool,
     /// Why it does not answer, or does not serve its keyspaces.
     pub problem: Option<String>,
@@ -95,15 +96,17 @@ pub struct KeyspaceMove {
     pub frozen: bool,
     /// Why the move does not go on.
     pub waiting: Option<String>,
-    /// Whether that is more than the wait for its turn.
+    /// Whether the move has a problem, and does not only wait for its turn.
     pub stalled: bool,
 }
 
-/// What all shards have said last, this one included.
+/// The last reports of all shards, including this one.
 pub(super) struct Reports<'a> {
+    /// The number of this shard.
     number: u32,
     own: Heard,
     others: &'a BTreeMap<u32, Heard>,
+    /// Stands in for a shard that has not responded yet.
     unasked: Heard,
 }
 
@@ -133,6 +136,7 @@ impl Reports<'_> {
         whole.map(|one| self.whole(one)).chain(spread).collect()
     }
 
+    /// The status of a keyspace that is not spread.
     fn whole(&self, one: Placement<'_>) -> PlacedKeyspace {
         let owner = self.of(one.shard);
         // Only its shard knows where it goes.
@@ -141,7 +145,7 @@ impl Reports<'_> {
         PlacedKeyspace { moving, ..at_rest(info_of(there.unwrap_or(one), Some(&owner.report))) }
     }
 
-    /// `None` if the shard has no partition of the keyspace.
+    /// The status of a shard's partitions of a spread keyspace; `None` if it has none.
     fn partitions(&self, table: &ShardTable, id: u32, shard: u32) -> Option<PlacedKeyspace> {
         let (owner, is_there) = (self.of(shard), |one: &Placement<'_>| one.shard == shard);
         let first = table.partitions(id).find(is_there)?;
@@ -156,6 +160,7 @@ impl Reports<'_> {
         })
     }
 
+    /// The move of a keyspace or a partition; `None` unless it is moving.
     fn moving(&self, one: Placement<'_>, of_owner: &Report) -> Option<KeyspaceMove> {
         let target = one.target()?;
         let there = self.of(target);
@@ -177,7 +182,7 @@ impl Reports<'_> {
 }
 
 impl PlacementDriver {
-    /// On shard 0 of several, the shards that have data or are about to get some. Else none.
+    /// The shards that have data or are about to get some. Empty unless this is shard 0 of several.
     pub fn used(&self) -> BTreeSet<u32> {
         let known = self.router.with_table(ShardTable::used_shards);
         let Some(known) = known.filter(|_| self.router.number == 0 && self.router.are_several())
@@ -245,6 +250,7 @@ impl PlacementDriver {
     }
 }
 
+/// The status of a keyspace that is neither spread nor moving.
 fn at_rest(info: KeyspaceInfo) -> PlacedKeyspace {
     PlacedKeyspace { info, moving: None, partitions: PartitionSet::EMPTY, moves_left: 0 }
 }

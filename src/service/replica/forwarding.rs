@@ -1,7 +1,7 @@
-//! Sends what clients of this node ask to the leader, many of them in one message.
+//! Forwards this node's commands and transactions to the leader, many of them in one message.
 //!
-//! While some messages are in flight, new commands gather for the next one. Each kind of
-//! [`Forward`] has messages of its own.
+//! Each command or transaction is a *part* of a message. While the allowed number of messages is in
+//! flight, new parts gather for the next one. Each [`Forwarder`] has its own queue and messages.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,20 +27,23 @@ threshold! {
     const MAX_ANSWER_BYTES = 8 * 1024 * 1024, at least 256;
 }
 
-/// The leader gets only the latest deadline of a message. With the others so close to it, its
-/// refusal of a part that has waited too long still arrives in time.
+/// How far the deadlines in a message of transactions may exceed that of the first. The leader gets
+/// only the latest deadline, and its refusal of a part that has waited too long must still arrive
+/// before that part's deadline.
 const DEADLINE_SPREAD: Duration = Duration::from_millis(200);
 
 /// How often a message in flight looks for a new leader.
 const LEADER_POLL: Duration = Duration::from_millis(50);
-/// A leader that has handed over still replies. The log may lack those replies.
+/// How long a message waits for its reply after a new leader is known. A leader that has handed
+/// over still replies, and the log may lack those replies.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// On a slow network, parts in order gather while more arrive within this time, for a few times.
+/// On a slow network, an ordered queue delays its message while new parts arrive within this time.
 const LINGER: Duration = Duration::from_millis(1);
+/// The most such delays of one message.
 const MAX_LINGERS: usize = 8;
 
-/// What one message to the leader has many of.
+/// A part of a message to the leader: a command or a transaction.
 pub(crate) trait Forward: Clone + Send + Sync + 'static {
     type Answer: Send + 'static;
     /// Whether the parts wait in a queue of the leader.
@@ -93,16 +96,18 @@ impl Forward for NumberedTxn {
     }
 }
 
+/// A queued part, with the channel to its caller.
 struct Forwarded<T: Forward> {
     part: T,
     /// The most bytes that its answer may have.
     answer_bytes: usize,
+    /// Whether a message has taken the part, or its caller has abandoned it first.
     dispatch: DispatchState,
     deadline: Instant,
     reply: oneshot::Sender<Result<T::Answer>>,
 }
 
-/// The queue of what goes to the leader.
+/// A queue of parts for the leader, which a background task sends.
 pub(crate) struct Forwarder<T: Forward> {
     sender: mpsc::Sender<Forwarded<T>>,
     node: Arc<Node>,
@@ -150,12 +155,14 @@ async fn forward_all<T: Forward>(
     is_in_order: bool,
 ) {
     let in_flight = Window::default();
+    // The part that did not fit into the last message.
     let mut carried = None;
     loop {
         MESSAGES_IN_FLIGHT.note_if(|| in_flight.count() >= MESSAGES_IN_FLIGHT.get());
         // A message takes two round trips: its own, and that of its entry.
         let most = 2 * node.peers().round_trips().overlap();
         let (always, most) = if is_in_order { (1, 1) } else { (MESSAGES_IN_FLIGHT.get(), most) };
+        // Wait until fewer than `always` messages are in flight, or fewer than `most` small ones.
         in_flight.opens(always, most).await;
         let first = match carried.take() {
             Some(first) => first,

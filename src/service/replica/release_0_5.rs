@@ -1,8 +1,10 @@
-//! The guards that members of release 0.5 need. They apply below feature level 6.
+//! Protects members of release 0.5 from commands that they cannot apply safely, below feature level
+//! 6.
 //!
-//! Such a member copies a value for each new TTL or key, and has no meter. Its eviction also gives
-//! up among the many keys of a large transaction. So a node proposes nothing that such a member
-//! would have refused, and evicts for it.
+//! Such a member copies a value when it gets a new TTL or key, and does not meter the memory of a
+//! write. Its eviction also gives up among the many keys of a large transaction. So before it
+//! proposes a command, this node refuses one that would copy too much, limits the copies in flight,
+//! and deletes the keys that eviction would have to remove.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +28,7 @@ use crate::{
 const MAX_COPIED_BYTES: usize = 256 * 1024 * 1024;
 /// The most bytes that the writes in flight copy and return.
 const RETURNED_BYTES: usize = 8 * 1024 * 1024;
-/// How often to try to evict, because other clients write meanwhile.
+/// How many times `evict_for` looks for keys to delete. Other clients write meanwhile.
 const ATTEMPTS: usize = 3;
 
 /// Limits the writes in flight that copy a large value and return it, such as `GETEX`. The outcomes
@@ -42,12 +44,14 @@ impl Default for ReturnedCopies {
 /// What a member of release 0.5 copies for a command.
 #[derive(Default)]
 struct Copies<'a> {
+    /// The sum of all copies.
     bytes: usize,
-    /// By key: the longest value so far, and the longest copy.
+    /// For each key: the length of its value after the operations so far, and its longest copy.
     keys: BTreeMap<&'a [u8], (usize, usize)>,
 }
 
 impl<'a> Copies<'a> {
+    /// Counts the copies that an operation makes.
     fn add(&mut self, state: &Machine, keyspace: u32, operation: &'a Operation) {
         let (from, to) = match operation {
             Operation::Batch(all) => {
@@ -124,8 +128,8 @@ impl ReplicatedCache {
         })
     }
 
-    /// Deletes the keys that the state would have to evict for a transaction. Without success the
-    /// state refuses the transaction, which says why.
+    /// Deletes the keys that the state would have to evict for a transaction, unless they change
+    /// meanwhile. If this fails, the state rejects the transaction with the reason.
     async fn evict_for(&self, keyspace: u32, txn: &Txn, deadline: Instant) {
         for _ in 0..ATTEMPTS {
             let found = self.state().read(&Query::Partitions { keyspace, partitions: None }).found;

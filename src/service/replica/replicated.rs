@@ -1,9 +1,12 @@
 //! [`ReplicatedCache`]: the cache of a running node.
 //!
-//! - **Writes** go to the leader, over at most one hop. A deposed leader rejects a write before
-//!   proposing it, so the node can look for the new leader and retry until the deadline. If an
-//!   answer is lost, this node's copy of the log shows whether the write took effect. A write with
-//!   an unknown outcome is never retried.
+//! - **Writes** are checked against the cluster's limits, and go to the leader over at most one
+//!   hop. A deposed leader rejects a write before proposing it, so the node can look for the new
+//!   leader and retry until the deadline. Each attempt has a number that is valid in one term. If
+//!   an answer is lost, this node finds the outcome by that number in its own log. A write with an
+//!   unknown outcome is never retried.
+//! - **Transactions** for the leader's batch travel the same way (`run_on_leader`). The leader
+//!   proposes each batch with `commit_batch`.
 //! - **Linearizable reads** get a read index from the leader, which a quorum or the leader's lease
 //!   confirms. The node answers once it has applied that index.
 //! - **Lease reads** do the same, unless this node holds a read lease.
@@ -58,7 +61,7 @@ const MAX_COMPARED: usize = 20_000_000;
 /// The most bytes of the answer to a transaction that the leader runs, and logs. With more, the
 /// client's node runs it.
 pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
-/// After a lost answer, a leader that lives has so much time to apply the write.
+/// After a lost answer, how long to wait for the write in the log while its leader still leads.
 pub(crate) const LOST_ANSWER: Duration = Duration::from_millis(500);
 
 /// The cache that a member of a cluster serves.
@@ -71,8 +74,9 @@ pub struct ReplicatedCache {
     forward_optimistic: Forwarder<EncodedCommand>,
     /// For commands that must stay [in order](Ctx::in_order).
     forward_in_order: Forwarder<EncodedCommand>,
-    /// For commands that no message shares with others, and the turn to encode and send one.
+    /// For commands that are too large to share a message.
     forward_large: Forwarder<EncodedCommand>,
+    /// Held during a large write, so that this node encodes and sends one at a time.
     turn_of_large: Mutex<()>,
     pub(super) returned_copies: ReturnedCopies,
     /// For cheap transactions, and for expensive ones. A message is answered when its last
@@ -147,12 +151,13 @@ impl ReplicatedCache {
         }
     }
 
+    /// Proposes a command or forwards it to the leader, without a retry.
     pub(crate) async fn write_once(&self, command: &Encoded, deadline: Instant) -> Result<Applied> {
         self.check_quorum()?;
         if self.node.is_leader() {
             return self.node.propose(command.bytes.clone(), &command.cost, deadline).await;
         }
-        // Boxed, because the leader does not need its room.
+        // Boxed, so that the future stays small on the leader.
         self.forward(command, deadline).boxed().await
     }
 
@@ -173,7 +178,8 @@ impl ReplicatedCache {
         queue.send(encoded, command.answer_bytes, deadline).await
     }
 
-    /// Sends a numbered write to the leader. If its answer is lost, finds out what became of it.
+    /// Sends a numbered write to the leader. Takes the outcome from the answer or from this node's
+    /// log, whichever comes first.
     ///
     /// # Errors
     /// As [`Cache::write`]. `NotLeader` if the write has not taken effect and never will.
@@ -187,9 +193,11 @@ impl ReplicatedCache {
         let outcome_in_log = tokio::select! {
             biased;
             answer = self.write_once(command, deadline) => match answer {
+                // The write reached the log after its term had ended.
                 Ok(applied) if applied.outcome == Outcome::Rejected(Rejection::TooLate) => {
                     return never();
                 }
+                // The leader has applied the write, and leaves the outcome to this node's log.
                 Err(Error::OutcomeUnknown(why)) if is_outcome_in_log(&why) => {
                     let in_log = timeout_at(deadline, write.outcome_in_log()).boxed().await;
                     in_log.ok().flatten().ok_or(Error::OutcomeUnknown(why))?
@@ -208,7 +216,7 @@ impl ReplicatedCache {
             })
             | WriteOutcome::Never => never(),
             WriteOutcome::Applied(applied) => Ok(applied),
-            // Only parts of a transaction have one.
+            // Only transactions of the leader's batch have a logged answer.
             WriteOutcome::Answered(_) => Err(wrong_outcome(None)),
         }
     }
@@ -254,7 +262,7 @@ impl ReplicatedCache {
             Some(outcome_in_log) = write.outcome_in_log() => (outcome_in_log, false),
         };
         match outcome_in_log {
-            // A leader of release 0.5 logs no answer above 16 KiB, so its own must come.
+            // A leader of release 0.5 logs no answer above 16 KiB, so wait for its reply.
             WriteOutcome::Answered(ran) if ran.answer.is_empty() => {
                 let answer = if is_lost { None } else { answer.await.ok() };
                 answer.ok_or_else(|| {
@@ -295,6 +303,8 @@ impl ReplicatedCache {
         self.node.state().read()
     }
 
+    /// Gets the read index from the leader, with retries. With `lease`, the leader may rely on its
+    /// lease instead of a quorum.
     async fn read_index(&self, lease: bool, deadline: Instant) -> Result<u64> {
         let _step = step("read index");
         loop {
@@ -354,7 +364,7 @@ impl ReplicatedCache {
 
     /// Refuses a local read on a node that has never caught up.
     fn check_caught_up(&self, query: &Query) -> Result<()> {
-        // Writes estimate their quotas by these.
+        // Writes use these queries only to estimate their quotas, so stale answers will do.
         let is_estimate = matches!(query, Query::Limits | Query::Sessions | Query::Claims);
         if is_estimate { Ok(()) } else { self.node.leader_view().check_caught_up() }
     }
@@ -383,7 +393,8 @@ impl ReplicatedCache {
         true
     }
 
-    /// Waits until a large command may be sent, which takes about as much memory as applying it.
+    /// Waits until no other large command is being sent, and memory is free for this one, which has
+    /// `count` operations. Sending takes about as much memory as applying.
     async fn turn_to_send(
         &self,
         count: usize,
@@ -393,7 +404,7 @@ impl ReplicatedCache {
         let turn = timeout_at(deadline, self.turn_of_large.lock()).await.map_err(|_| {
             Error::DeadlineExceeded("the large write was still waiting for its turn".into())
         })?;
-        // Its operations are in memory already, and go once it is encoded.
+        // The operations are in memory already, and are freed once the command is encoded.
         let more = cost.memory.saturating_sub(count * size_of::<Operation>());
         wait_for_memory_in_turn(more, cost, deadline).await.map(|()| turn)
     }
@@ -426,6 +437,7 @@ impl ReplicatedCache {
                  run `larder upgrade finish`",
             )));
         }
+        // A single search cannot be split, so the limit applies only to two or more.
         if let (compared, Operation::Txn(txn)) = (cost.compared, &command.operation)
             && compared > MAX_COMPARED
             && txn.then.iter().chain(&txn.otherwise).filter(|one| one.is_search()).nth(1).is_some()
@@ -435,8 +447,7 @@ impl ReplicatedCache {
                  {MAX_COMPARED}; split it"
             )));
         }
-        // In a session, an earlier attempt may have been applied when there was room. The state
-        // knows.
+        // A write in a session may be the retry of one that was applied. Only the state knows.
         if command.session.is_none()
             && command.operation.payload_bytes() >= LARGE_BYTES
             && let Some((needed, cap)) =
@@ -452,8 +463,8 @@ impl ReplicatedCache {
         if self.node.has_left() {
             return Err(Error::Shutdown);
         }
-        // A dead leader stays known until the next one is elected. That it does not answer says
-        // less than that there is none.
+        // A dead leader stays known until the next one is elected. "No leader" tells the client
+        // more than "unreachable".
         let leads_no_more =
             matches!(error, Error::Unavailable(_)) && self.node.live_leader().is_none();
         let error = if leads_no_more { Error::NotLeader { leader: None } } else { error };
@@ -515,7 +526,8 @@ impl Cache for ReplicatedCache {
             false => self.guard_release_0_5(&command, deadline).boxed().await?,
         };
         command = stage(self, command, ctx).await?;
-        // A transaction may read many keys, most of them small, so their present values count.
+        // Estimate the bytes of the answer. A transaction may read many keys, most of them small,
+        // so their present sizes count instead of the limit.
         let expected = match (ctx.in_order, &command.operation) {
             (Some(bytes), _) => bytes as usize,
             (None, Operation::Txn(_)) => cost.returned_values + cost.returned_elements,
@@ -524,7 +536,7 @@ impl Cache for ReplicatedCache {
         let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
         let is_optimistic =
             matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic());
-        // Only a write from another shard has a number already.
+        // Only a write from another shard has a number already. It must stay within that term.
         let only_term = command.number.map(|caller| caller.term);
         loop {
             let mut own = self.has_level(WriteNumber::LEVEL).then(|| self.node.begin_write());
@@ -654,6 +666,7 @@ impl Cache for ReplicatedCache {
     async fn read_at_call(&self, query: Query, ctx: Ctx) -> Result<Answer> {
         query.validate()?;
         let deadline = Instant::now() + ctx.timeout;
+        // Read first. The answer stands if the read index shows that the state was current.
         let (applied, answer) = {
             let machine = self.state();
             (machine.last_applied(), machine.read(&query))
@@ -692,6 +705,7 @@ impl ReplicaInfo for ReplicatedCache {
     }
 
     fn feature_level(&self) -> u32 {
+        // Refreshes `self.level`.
         self.has_level(FEATURE_LEVEL);
         self.level.load(Ordering::Relaxed)
     }

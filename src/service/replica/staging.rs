@@ -1,5 +1,7 @@
-//! Sends transactions that are too large for one log entry in several, below feature level 5.
-//! From then on, the leader cuts any large command into pieces.
+//! Below feature level 5, splits a transaction that is too large for one log entry.
+//!
+//! Its operations are *staged* in several entries, and a last command applies them together. From
+//! level 5 on, the leader cuts any large command into pieces instead.
 
 use crate::{
     error::Result,

@@ -1,4 +1,7 @@
-//! Asks for the changes of keyspaces that are on other shards, and encodes those of this one.
+//! Reads the changes for a watch from another shard, and converts the messages of these calls.
+//!
+//! Also finds the *last changes* of a keyspace that has moved. The watch history stays on the
+//! former shard, so a watch that lags gets the changes before the move from there.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -60,8 +63,8 @@ impl Router {
         }
     }
 
-    /// A position before all future changes of some partitions, by the last report of their shard.
-    /// `None` unless one shard had them all.
+    /// A position from which a watch misses no future change of these partitions, taken from their
+    /// shard's last report without a call. `None` unless one shard had them all.
     pub(crate) fn reported_position(
         &self,
         keyspace: u32,
@@ -69,6 +72,7 @@ impl Router {
     ) -> Option<Position> {
         let position = |table: &ShardTable, revision| {
             let has_all = (partitions - table.partition_map(keyspace)?.own()).is_empty();
+            // After a freeze, the revisions of the target count, so stay at or before each freeze.
             let freezes = partitions.iter().filter_map(|one| table.freeze(keyspace, Some(one)));
             let revision = freezes.map(|(number, _)| number).fold(revision, u64::min);
             has_all.then(|| Position::after(revision))
@@ -105,7 +109,8 @@ impl Router {
         None
     }
 
-    /// The same for another node, which may know of a freeze that this one has not applied yet.
+    /// Answers another node's request for last changes. That node may know of a freeze that this
+    /// node has not applied yet, so this node catches up before it answers `None`.
     pub(crate) async fn last_changes_for(
         &self,
         read: &pb::ReadChanges,
@@ -119,6 +124,7 @@ impl Router {
         }
     }
 
+    /// The last changes that this shard has kept of a keyspace that has left.
     fn own_last_changes(&self, ranges: &[WatchedRange], after: Position) -> Option<Changes> {
         let answer = self.host.node()?.state().read().last_changes(ranges, after)?;
         let Answer { revision, clock, found } = answer;
@@ -127,6 +133,7 @@ impl Router {
     }
 }
 
+/// The request for the changes of `ranges` after `at`.
 fn read_changes(ranges: &[WatchedRange], at: Option<Position>) -> pb::ReadChanges {
     let range = |range: &WatchedRange| {
         let WatchedRange { keyspace, prefix, start, end, partitions, .. } = range.clone();

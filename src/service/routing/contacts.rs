@@ -1,8 +1,10 @@
-//! Contacts: when the clusters of other shards last served this node. `takeover` judges by them.
+//! Records when the clusters of other shards last served this node.
 //!
-//! A contact is a report that a quorum has confirmed, or an acknowledged write. Its time is the
-//! start of the call, so the cluster certainly served after that time. The first contact after a
-//! gap also goes into this shard's log, so that it outlasts a restart.
+//! `takeover` uses these *contacts* to refuse a recovered cluster if the old cluster has served
+//! since the recovery. A contact is a report that a quorum has confirmed, or an acknowledged write.
+//! Its time is the start of the call, so the cluster certainly served after that time. The first
+//! contact after a *gap*, a second without any, also goes into this shard's log, so that it
+//! outlasts a restart.
 //!
 //! # Invariants
 //! - Once a node has applied the admission of a successor, its contacts cover every write of the
@@ -23,7 +25,7 @@ use crate::{
     time::UnixMillis,
 };
 
-/// After so long without a contact, the cluster may have been recovered elsewhere.
+/// After this long without a contact, the shard may have been recovered as another cluster.
 const GAP: Duration = Duration::from_secs(1);
 /// The longest wait for this shard's log. Writes to other shards must work without it.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,29 +35,32 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Contacts {
     /// By shard and cluster.
     last: Mutex<BTreeMap<(u32, [u8; 16]), Contact>>,
-    /// Callers share one entry of the log.
+    /// Held while contacts are committed, so that concurrent callers share one log entry.
     saving: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone, Copy)]
 struct Contact {
+    /// The time of the latest contact.
     at: Instant,
-    /// The end of the last gap.
+    /// The time of the first contact after the last gap.
     since: Instant,
     durability: Durability,
 }
 
-/// Whether the log has the end of the last gap.
+/// Whether this shard's log has a contact from after the last gap.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Durability {
     Saved,
+    /// Not yet. A forwarded write tries to save the contact before it is acknowledged.
     Due,
-    /// Writes do not wait for further attempts.
+    /// An attempt has failed. Writes do not wait for further attempts.
     Failed,
 }
 
 impl Router {
-    /// Notes that a cluster served after `at`. `None` if another one is admitted in its place.
+    /// Records that a cluster served after `at`, and returns whether the log has the contact.
+    /// `None` if this shard has admitted another cluster in its place.
     fn note_contact(&self, shard: u32, cluster: [u8; 16], at: Instant) -> Option<Durability> {
         // The check is under the lock, so that a report after the admission has the contact.
         let mut all = self.contacts.last.lock();
@@ -71,7 +76,8 @@ impl Router {
         Some(contact.durability)
     }
 
-    /// Notes a table that its quorum has confirmed, unless its cluster serves nothing yet.
+    /// Records a contact for a table that a quorum has confirmed, unless its cluster is still
+    /// waiting for other shards, and so serves nothing.
     pub(super) fn note_confirmed(&self, told: &ShardTable, asked_at: Instant) {
         if told.unheard().is_empty() {
             self.note_contact(told.shard(), told.cluster(), asked_at);
@@ -132,6 +138,7 @@ impl Router {
         }
     }
 
+    /// Writes a contact to this shard's log. `None` if that fails or is not possible now.
     async fn commit_contact(&self, shard: u32, cluster: [u8; 16], at: Instant) -> Option<()> {
         self.admitted(shard).filter(|_| self.replica().feature_level() >= TOMBSTONE_LEVEL)?;
         self.host.node()?.live_leader()?;
@@ -166,8 +173,8 @@ impl Router {
     }
 }
 
-/// The test of whether the answer to a request acknowledges a write. Redis commands have their
-/// errors in the answer.
+/// Returns a function that tells whether a successful answer to `request` acknowledges a write. An
+/// answer to Redis commands does so only if it has a revision, because it may hold errors.
 pub(super) fn acknowledges_write(request: Option<&Request>) -> fn(&Bytes) -> bool {
     match request {
         Some(Request::Write(_)) => |_| true,

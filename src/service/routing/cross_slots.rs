@@ -1,4 +1,4 @@
-//! Counts the requests that the slot rule would refuse.
+//! Counts the requests that span hash slots, which would fail if their keyspace were spread.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 use super::Router;
 
-/// How often a node logs such a request.
+/// The least time between two log lines about such requests.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
-/// When this node has last logged one.
+/// When this node last logged such a request.
 #[derive(Default)]
 pub(super) struct CrossSlots(Mutex<Option<Instant>>);
 

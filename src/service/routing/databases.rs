@@ -1,5 +1,8 @@
-//! The numbered databases that need no creation. They are on shard 0, and in no table of shards, so
-//! the other shards know the used ones only from its reports.
+//! Finds the numbered Redis databases, which exist without being created.
+//!
+//! They have fixed ids on shard 0, and are in no shard table. A database is *used* once it has had
+//! a write, which the other shards know only from the reports of shard 0. A created keyspace with a
+//! database's name *adopts* its keys under a new id.
 
 use super::{Router, reports::counts};
 use crate::{
@@ -38,7 +41,8 @@ impl Router {
         database_id(name).is_some_and(|id| self.declared_databases.contains(&id))
     }
 
-    /// The numbers of the databases that a write would create or use.
+    /// The numbers of the databases that a client can use without creating a keyspace: they are
+    /// neither declared in the settings nor adopted.
     pub(crate) fn implicit_databases(&self) -> Vec<u32> {
         let Some(node) = self.host.node() else { return Vec::new() };
         let machine = node.state().read();
@@ -54,8 +58,8 @@ impl Router {
         }
     }
 
-    /// The id of a created keyspace or a used database, for a name that this node has resolved to
-    /// the database `id`.
+    /// Returns `id`, to which this node has resolved `name`, if that database is used. Otherwise
+    /// resolves the name again, because a keyspace may have adopted it.
     ///
     /// # Errors
     /// `NoKeyspace` for an unused database, and `Unavailable` if shard 0 does not serve.
@@ -66,7 +70,8 @@ impl Router {
         self.current_id(name, ctx).await
     }
 
-    /// The same after this node has learned all that shard 0 knows.
+    /// Learns from shard 0, and then resolves `name` to a created keyspace or a used database.
+    /// Fails with `NoKeyspace` for an unused database.
     pub(crate) async fn current_id(&self, name: &str, ctx: Ctx) -> Result<u32> {
         self.learn_from(0, ctx).await?;
         let id = self.node()?.state().read().resolve(name);
@@ -74,7 +79,7 @@ impl Router {
         id.filter(exists).ok_or_else(|| Rejection::NoKeyspace.into())
     }
 
-    /// Explains why a keyspace that should begin on another shard is said to exist.
+    /// Fails with advice if `name` cannot be created on `shard` because it is a used database.
     pub(crate) async fn check_no_database(&self, name: &str, shard: u32, ctx: Ctx) -> Result<()> {
         if database_id(name).is_none() || !self.current_id(name, ctx).await.is_ok_and(is_database) {
             return Ok(());

@@ -1,8 +1,11 @@
 //! Fencing: keeps requests away from a cluster that was replaced, and has come back.
 //!
-//! Such a cluster has a quorum, the addresses of its shard, and old data. Each node names its
-//! cluster when a link opens, and callers send data only to the admitted cluster. The replaced
-//! cluster stops serving for good once it reaches another shard.
+//! Such a cluster has a quorum, the addresses of its shard, and old data. So the shard table names
+//! one *admitted* cluster for each shard, and keeps a *tombstone* for each replaced one. Each node
+//! names its cluster when a link opens, and callers send data only to the admitted cluster. The
+//! replaced cluster stops serving for good once it finds its tombstone in another shard's table.
+//!
+//! If several clusters reply at a shard's addresses, this file also chooses whose report counts.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -67,7 +70,8 @@ impl Router {
         if self.is_abandoned() { ABANDONED } else { REPLACED }
     }
 
-    /// Makes this node refuse requests. If it leads, it also commits that with its settings.
+    /// Makes this node refuse requests. A leader later commits that for all members, when it
+    /// proposes its settings.
     pub(crate) fn fence(&self) {
         if !planted::has(Bug::ReplacedReturns) && !self.is_replaced.swap(true, Relaxed) {
             tracing::warn!("{}", self.why_fenced());
@@ -84,7 +88,8 @@ impl Router {
         }
     }
 
-    /// Whether a node of this cluster may get a call for a shard.
+    /// Whether this node may send `request` to a node of `cluster` that should belong to `shard`. A
+    /// cluster that is not admitted yet gets only the calls that lead to its admission.
     pub(super) fn may_call(&self, shard: u32, cluster: [u8; 16], request: &Request) -> bool {
         let precedes_admission = matches!(
             request,
@@ -122,6 +127,8 @@ impl Router {
         let refusal = format!("{}: {}", link.address, not_admitted(shard, table.cluster()));
         let mut all = vec![Candidate { table, report, link }];
         all.extend(self.candidates(shard, Ctx::within(ctx.timeout.min(REPORT_TIMEOUT) / 2)).await);
+        // Prefer the admitted cluster, then one that no other candidate has replaced, then the one
+        // that waits for the fewest shards.
         let rank = |candidate: &&Candidate| {
             let cluster = candidate.table.cluster();
             let has_successor = all.iter().any(|other| other.table.is_replaced(cluster));
@@ -136,7 +143,8 @@ impl Router {
             .ok_or_else(|| Error::Unavailable(format!("shard {shard} does not serve: {refusal}")))
     }
 
-    /// Fences this node if another shard knows that its cluster was replaced.
+    /// Fences this node if `told`, the table of another shard, says that this cluster was replaced.
+    /// The table of a replaced cluster does not count.
     pub(super) fn look_for_own_tombstone(&self, told: &ShardTable) {
         if self.own_cluster().is_some_and(|cluster| told.is_replaced(cluster.0))
             && self.with_table(|own| own.is_replaced(told.cluster())) != Some(true)
@@ -145,7 +153,8 @@ impl Router {
         }
     }
 
-    /// Whether a majority of this cluster replies at any known address of its shard.
+    /// Whether a node at any known address of `shard` has a report that a quorum of `cluster`
+    /// confirms.
     pub(crate) async fn has_quorum(&self, shard: u32, cluster: [u8; 16], ctx: Ctx) -> bool {
         let all = self.candidates(shard, ctx).await;
         all.iter().any(|candidate| candidate.table.cluster() == cluster)

@@ -1,4 +1,5 @@
-//! Finds the shard of a keyspace, and forwards requests there.
+//! Checks whether this shard serves a request, waits while its keyspace is frozen, and forwards the
+//! request to the shard that has the keyspace.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use crate::{
     state::{Command, Machine, PartitionSet, Query, is_database},
 };
 
-/// The pause when shards name each other, until one of them has learned the news.
+/// The pause when shards redirect to each other, because one has not learned of a move yet.
 const CIRCLE_PAUSE: Duration = Duration::from_millis(2);
-/// The most time of a refused request for learning where the partitions are.
+/// The most time that a refused request spends on learning where the partitions are.
 const LEARNING: Duration = Duration::from_millis(200);
 
 /// Runs a request on the shard that has its keyspace: `route!(here, shard => elsewhere)`.
@@ -46,10 +47,10 @@ pub(in crate::service) use route;
 /// What a request needs of a shard.
 #[derive(Clone, Copy)]
 pub(super) enum Needs<'a> {
-    /// These partitions, if the keyspace is spread.
+    /// The keyspace with this id: only these partitions, if it is spread.
     Partitions(u32, PartitionSet),
     Command(&'a Command),
-    /// With the newest keyspace that it names.
+    /// A query, with the id of the newest keyspace that it names.
     Query(u32, &'a Query),
 }
 
@@ -67,7 +68,8 @@ impl Needs<'_> {
         }
     }
 
-    /// A request waits for a frozen partition only if it needs no other one.
+    /// The first partition that the request needs. A request waits for a frozen partition only if
+    /// it needs no other one, so this names the partition for which it waits.
     fn first_partition(self) -> Option<u8> {
         match self {
             Self::Partitions(_, partitions) => partitions.first(),
@@ -83,7 +85,7 @@ impl Needs<'_> {
         match self {
             Self::Partitions(keyspace, needed) => machine.check_placement(keyspace, || needed),
             Self::Command(command) => machine.check_operation(command.keyspace, &command.operation),
-            // The read waits for the keys, and is checked then.
+            // The node is installing a snapshot. The read waits for that, and is checked then.
             Self::Query(..) if machine.is_unloaded() => Ok(()),
             Self::Query(_, query) => machine.check_query(query),
         }
@@ -103,7 +105,7 @@ impl Router {
         self.local()?.read(Query::Limits, Consistency::Linearizable, ctx).await.map(drop)
     }
 
-    /// Makes sure that this shard has heard of a keyspace whose id another one has found.
+    /// Learns from shard 0 if this shard's table has never seen the keyspace with this id.
     pub(super) async fn hear_of(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
         let is_new = || self.with_table(|table| !table.has_seen(keyspace)) == Some(true);
         if keyspace != NO_KEYSPACE && !is_database(keyspace) && is_new() {
@@ -117,7 +119,8 @@ impl Router {
     /// # Errors
     /// If shard 0 or this shard does not serve.
     pub async fn learn_keyspaces(&self, ctx: Ctx) -> Result<()> {
-        // Shard 0 knows every keyspace, unless it has just lost its data.
+        // Shard 0 knows every keyspace, unless it has just lost its data. With `NO_KEYSPACE`, only
+        // the shard as a whole is checked.
         if self.number == 0 {
             return self.wait_for(NO_KEYSPACE.into(), ctx).await;
         }
@@ -125,7 +128,8 @@ impl Router {
         Ok(self.serves(NO_KEYSPACE)?)
     }
 
-    /// Waits while what a request needs is frozen, or this shard has not heard the others.
+    /// Waits while the keyspace or partition of a request is frozen, or while this shard is new or
+    /// recovered and has not heard from all other shards.
     ///
     /// # Errors
     /// `Elsewhere`, `Apart`, `NotOpen`, or the reason for the wait if the time runs out.
@@ -153,7 +157,8 @@ impl Router {
         Ok(place?)
     }
 
-    /// Has the leader of another shard run transactions. `None` if this shard has the keyspace.
+    /// Has the leader of another shard run transactions. With `is_checked`, that leader must check
+    /// their permissions. `None` unless this node's table names another shard.
     pub(crate) async fn run_elsewhere(
         &self,
         keyspace: u32,
@@ -189,6 +194,7 @@ impl Router {
             if ctx.timeout <= CIRCLE_PAUSE {
                 return Err(Rejection::Elsewhere { shard }.into());
             }
+            // Another shard has redirected here. Catch up, so that the caller finds the keyspace.
             if shard == self.number {
                 if is_local_read(request) {
                     self.node()?.leader_view().check_caught_up()?;

@@ -1,4 +1,6 @@
-//! Rows of messages in the bodies of an HTTP/2 stream. Each follows its length.
+//! Sends and receives the messages of a link between shards, in the bodies of an HTTP/2 stream.
+//!
+//! Each protobuf message follows its length, which has four bytes in big-endian order.
 
 use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
 
@@ -19,8 +21,8 @@ use crate::{
 const LENGTH_BYTES: usize = 4;
 /// The longest reply. The elements in the answer to one read take at most half of it.
 const MAX_REPLY_BYTES: usize = 256 * 1024 * 1024;
-/// How long a large reply waits for memory, and all behind it. The node closes stalled clients
-/// meanwhile.
+/// How long a large reply waits for memory before it is read anyway. All later replies wait too.
+/// The node closes stalled clients meanwhile.
 const MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The messages that wait for a stream. Those that are ready together leave in one frame.
@@ -30,20 +32,24 @@ pub(crate) struct Outbox {
     changed: Notify,
 }
 
+/// The encoded messages that have not been sent.
 #[derive(Default)]
 struct Waiting {
+    /// Finished frames: each is a large message, or the small ones before it.
     parts: VecDeque<Bytes>,
-    /// Small messages after these parts.
+    /// The small messages after `parts`, which will share a frame.
     last: BytesMut,
-    /// Their permits.
+    /// The memory permits of the messages in `last`.
     permits: Vec<ResponsePermit>,
+    /// The size of `parts` and `last` together.
     bytes: usize,
     is_closed: bool,
-    /// Whether the stream has gone. Nothing may wait then, because it would keep its permit.
+    /// Whether the body was dropped. New messages are then discarded, to free their permits.
     is_gone: bool,
 }
 
 impl Waiting {
+    /// Takes the small messages as one frame, which holds their permits until it is dropped.
     fn take_last(&mut self) -> Bytes {
         let last = self.last.split().freeze();
         if self.permits.is_empty() {
@@ -53,7 +59,7 @@ impl Waiting {
     }
 }
 
-/// The stream of an outbox.
+/// The body's handle on its outbox. Dropping it discards all messages.
 struct Sending(Arc<Outbox>);
 
 impl Drop for Sending {
@@ -165,12 +171,12 @@ impl Inbox {
         Some(u32::from_be_bytes(self.take(LENGTH_BYTES).await?[..].try_into().ok()?) as usize)
     }
 
-    /// Whether so many bytes have arrived.
+    /// Whether `length` bytes can be taken without waiting.
     pub(crate) fn has(&self, length: usize) -> bool {
         length <= self.rest.len()
     }
 
-    /// Reads so many bytes without keeping them.
+    /// Reads `length` bytes without keeping them.
     pub(crate) async fn skip(&mut self, mut length: usize) -> Option<()> {
         while !self.has(length) {
             length -= self.rest.len();
@@ -180,7 +186,7 @@ impl Inbox {
         Some(())
     }
 
-    /// The next so many bytes.
+    /// The next `length` bytes.
     pub(crate) async fn take(&mut self, length: usize) -> Option<Bytes> {
         if self.rest.is_empty() && length > 0 {
             self.rest = self.frame().await?;

@@ -1,8 +1,8 @@
-//! Takes in the calls of other nodes, as far as this node has room for them.
+//! Reads the calls from nodes of other shards, within this node's memory limits.
 //!
-//! Without keys, any client of the port can make calls. So all streams share two budgets. Every
-//! call counts in the first one until its reply is written, and waits for room there. The bytes of
-//! a large call count in the second one, so that they never keep out the steps of a move.
+//! Without credentials, any client of the port can make calls. So all streams share two budgets.
+//! Every call counts in the first one until its reply is written, and waits for capacity there. The
+//! bytes of a large call count in the second one, so that they never keep out the steps of a move.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,18 +23,19 @@ use crate::{
 pub(crate) const MAX_CALL_BYTES: usize = 192 * 1024 * 1024;
 /// Every node takes a call of this size, also those of earlier releases.
 pub(super) const USUAL_CALL_BYTES: usize = 32 * 1024 * 1024;
-/// The most parts of a call. Such a transaction has up to half as many arguments.
+/// The most parts (nested messages and list elements) of a call. A transaction with that many has
+/// up to half as many arguments.
 const MAX_PARTS: usize = 512 * 1024;
 /// What a call counts besides its bytes. It includes a reply of this size.
 pub(crate) const CALL_BYTES: usize = 1024;
-/// The first field of a call, its id, has at most so many bytes.
+/// The longest encoding of a call's id, which is its first field.
 pub(super) const ID_BYTES: usize = 11;
-/// How long a large call waits for room. All behind it wait too, so it is then refused.
+/// How long a large call waits for its budget before it is refused. All later calls wait too.
 const ROOM_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a call may take from its length to its last byte.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The room for the calls of all other nodes.
+/// The two budgets for the calls of all other nodes.
 #[derive(Clone)]
 pub(crate) struct Capacity {
     all: ResponseBudget,
@@ -42,8 +43,8 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// Large calls get so many bytes. The others get twice that, because many of them only wait
-    /// for changes.
+    /// The budget of large calls gets `bytes`. That of all calls gets twice as much, because many
+    /// calls only wait for changes.
     pub(crate) fn new(bytes: usize) -> Self {
         Self { all: ResponseBudget::new(2 * bytes), large: ResponseBudget::new(bytes) }
     }
@@ -54,7 +55,7 @@ pub(crate) struct InboundCall {
     pub(crate) id: u64,
     /// The call, or why it is refused.
     pub(crate) call: Result<Call>,
-    /// The reply must keep this.
+    /// The call's part of the first budget. The reply must hold it until it is written.
     pub(crate) permit: ResponsePermit,
 }
 
@@ -85,7 +86,8 @@ impl Inbound {
         Some(InboundCall { id, call, permit })
     }
 
-    /// Waits for a call of this length, and for room if it is large.
+    /// Reads a call that is large or has not fully arrived. Returns its id, and the call or why it
+    /// is refused. `None` if the stream is broken.
     async fn await_call(&mut self, length: usize) -> Option<(u64, Result<Call>)> {
         let own = ValueLimit::of_memory(memory::watermarks().map_or(0, |marks| marks.limit));
         let is_too_large = length > own.message_bytes().max(USUAL_CALL_BYTES);
@@ -93,7 +95,9 @@ impl Inbound {
             true => None,
             false => timeout(ROOM_TIMEOUT, self.room.large.reserve(length, None)).await.ok(),
         };
+        // From here on the node waits for the sender, and may close the connection if it stalls.
         let _turn = self.connection.wait();
+        // A refused call is skipped, except for the id that its reply needs.
         let Some(permit) = room else {
             let id = id_of(&self.inbox.take(ID_BYTES).await?);
             self.inbox.skip(length - ID_BYTES).await?;

@@ -1,4 +1,5 @@
-//! The keyspaces of all shards, by the table and the reports of their owners.
+//! Combines the shard table with the shards' reports into facts about keyspaces: their settings and
+//! counts, whether a new max memory (`cap`) fits, and the bytes that a drain must still move.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +52,8 @@ impl Router {
         self.with_table(|table| table.is_spread(id)) == Some(true)
     }
 
-    /// Has all shards learn from one. Those that do not answer learn it later.
+    /// Has all shards, including this one, learn from the shard `from`. Unreachable ones learn
+    /// later.
     pub(crate) async fn tell_all(&self, from: u32) {
         let _ = tokio::join!(self.spread(from), self.learn_from(from, Ctx::within(REPORT_TIMEOUT)));
     }
@@ -63,7 +65,8 @@ impl Router {
         try_join_all(owners.into_iter().map(|shard| self.fresh_report(shard, ctx))).await
     }
 
-    /// Checks a new cap on each shard of a spread keyspace. They learn it, and cannot refuse.
+    /// Checks that each owner of a spread keyspace can take a new max memory, because the owners
+    /// cannot refuse it once it is committed. With `evict`, keys may be evicted to make it fit.
     pub(crate) async fn check_cap(&self, id: u32, cap: u64, evict: bool, ctx: Ctx) -> Result<()> {
         for report in self.reports_of_owners(id, ctx).await? {
             let (stored, present) = (own_bytes(&report, id), counts(&report, id));
@@ -84,11 +87,13 @@ impl Router {
     }
 }
 
+/// The bytes of a keyspace that the reporting shard owns, without copies that are arriving.
 pub(crate) fn own_bytes(report: &Report, id: u32) -> u64 {
     counts(report, id).filter(|counts| !counts.is_copy).map_or(0, |counts| counts.bytes)
 }
 
-/// All keyspaces that are not spread. Only shard 0 knows the databases and their settings.
+/// All keyspaces that are not spread. The table lacks "default" and the numbered databases; the
+/// databases come from `of_first`, the report of shard 0.
 pub(crate) fn whole_keyspaces<'a>(
     table: &'a ShardTable,
     of_first: Option<&'a Report>,
@@ -112,6 +117,8 @@ pub(crate) fn whole_keyspaces<'a>(
         .chain(databases)
 }
 
+/// The settings and counts of a keyspace from its owner's report. Without that, the table's
+/// settings and counts of 0.
 pub(crate) fn info_of(placement: Placement<'_>, report: Option<&Report>) -> KeyspaceInfo {
     let Placement { id, name, cap, policy, .. } = placement;
     let found = report.and_then(|report| counts(report, id)).cloned();
@@ -158,7 +165,7 @@ pub(crate) fn draining_partitions(machine: &Machine, id: u32) -> impl Iterator<I
     })
 }
 
-/// The sums of these bytes, indexed by their target.
+/// The bytes that a drain must still move from here, indexed by their target shard.
 pub(super) fn draining_bytes(machine: &Machine, id: u32) -> Vec<u64> {
     let mut sums = Vec::new();
     for (target, bytes) in draining_partitions(machine, id) {

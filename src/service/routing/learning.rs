@@ -1,4 +1,9 @@
-//! Lets the table of this shard learn what the tables of the other shards know.
+//! Keeps this shard's table up to date with the tables of the other shards.
+//!
+//! The *table* is a shard's replicated record of all shards and of where keyspaces are. It changes
+//! by *steps*, which are commands in the log. To *learn* from a shard is to fetch its table
+//! (`told`), and to merge that into the own one with a step. A new or recovered cluster serves
+//! nothing until it has learned from every other shard; until then these shards are *unheard*.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,9 +19,9 @@ use crate::{
     state::{Command, Operation, ShardStep, ShardTable},
 };
 
-/// The pause between two looks at the settings, and between two questions to a shard.
+/// The interval at which background tasks check the settings and the table, and poll other shards.
 pub(crate) const ROUND: Duration = Duration::from_millis(250);
-/// How long a step may take.
+/// The request context, with its timeout, of a step or a call that a background task makes.
 pub(crate) const STEP: Ctx = Ctx::within(Duration::from_secs(3));
 
 impl Router {
@@ -30,7 +35,9 @@ impl Router {
         }
     }
 
-    /// Takes a step on this shard.
+    /// Commits a step in this shard's log. Before a new or recovered cluster learns a table, it
+    /// confirms its takeover and restores its max memory. Afterwards it records the keyspaces whose
+    /// data are lost.
     pub(crate) async fn step(&self, step: ShardStep, ctx: Ctx) -> Result<()> {
         let begun = Instant::now();
         if let ShardStep::Learn(told) = &step {
@@ -50,14 +57,15 @@ impl Router {
             let divides = |table: &ShardTable| spread.iter().any(|id| table.is_dividing(*id));
             self.with_table(divides) == Some(true)
         };
+        // Record the losses if the step was applied or may have been, unless it was put off.
         if done.as_ref().err().is_none_or(|error| error.applied().is_none()) && !is_put_off() {
             self.record_losses(lost.unwrap_or_default());
         }
         done
     }
 
-    /// Makes this node's table know all that another shard knew at the call. Callers share their
-    /// questions.
+    /// Makes this node's table know all that `shard` knew when this function was called. Concurrent
+    /// callers share one request.
     pub(crate) async fn learn_from(&self, shard: u32, ctx: Ctx) -> Result<()> {
         let called = Instant::now();
         let Some(learned) = self.learned.get(shard as usize).filter(|_| shard != self.number)
@@ -80,7 +88,7 @@ impl Router {
         Ok(())
     }
 
-    /// The same for all other shards that are not drained.
+    /// Learns from all other shards that are not drained.
     ///
     /// # Errors
     /// `Unavailable` if one of them does not serve.
@@ -88,17 +96,17 @@ impl Router {
         self.learn_from_all_but(&[], ctx).await
     }
 
-    /// The same without some shards.
+    /// As [`Self::learn_from_all`], except for the shards in `without`.
     ///
     /// # Errors
-    /// As there.
+    /// `Unavailable` if one of the asked shards does not serve.
     pub async fn learn_from_all_but(&self, without: &[u32], ctx: Ctx) -> Result<()> {
         let is_asked = |shard: &u32| !self.is_drained(*shard) && !without.contains(shard);
         let others = self.others().into_iter().filter(is_asked);
         join_all(others.map(|shard| self.learn_from(shard, ctx))).await.into_iter().collect()
     }
 
-    /// Takes over what another shard has told, if it is news.
+    /// Merges another shard's table into this one, if it has anything new.
     pub(crate) async fn learn(&self, told: ShardTable, ctx: Ctx) -> Result<()> {
         let told = told.at_level(self.replica().feature_level());
         if self.with_table(|own| is_news(own, &told)) == Some(true) {
@@ -111,7 +119,8 @@ impl Router {
         Ok(())
     }
 
-    /// Has all other shards learn from one at once. Those that do not answer learn it later.
+    /// Broadcasts a change of a table: has the other shards learn from the shard `from` now.
+    /// Unreachable shards learn later.
     pub(crate) async fn spread(&self, from: u32) {
         let (request, ctx) = (Request::LearnFrom(from), Ctx::within(REPORT_TIMEOUT));
         let others = self.others().into_iter().filter(|shard| *shard != from);
@@ -124,7 +133,8 @@ impl Router {
             == Some(true)
     }
 
-    /// The numbers of this shard, and of all others that are not drained. Those may be stopped.
+    /// The numbers of the shards that are not drained, which include this one. A drained shard may
+    /// be stopped.
     ///
     /// # Errors
     /// `Unavailable` if shard 0 cannot confirm that a shard is still drained.
@@ -143,6 +153,9 @@ pub(crate) fn is_news(own: &ShardTable, told: &ShardTable) -> bool {
     may_learn(own, told) && (own.unheard().contains(&told.shard()) || own.lacks_news_of(told))
 }
 
+/// Whether `told` may be merged into `own`. An unheard shard must have admitted this cluster, and
+/// shard 0 must also name the installation. Any other sender must be the admitted cluster of its
+/// shard, and must itself have heard all shards.
 fn may_learn(own: &ShardTable, told: &ShardTable) -> bool {
     if own.unheard().contains(&told.shard()) {
         let has_name = told.shard() != 0 || told.installation().is_some();

@@ -1,4 +1,11 @@
-//! Calls to one node of another shard. All share one stream to its client port.
+//! A *link*: the calls to one node of another shard, which share one stream to its client port.
+//!
+//! The stream opens at the first call, and again after it breaks. Replies come in any order, and
+//! are matched by the call's id. A link never retries: `Failed` tells its caller whether that is
+//! safe.
+//!
+//! A write that must not run twice is *numbered* for the term that the node has named last, so that
+//! `lost_replies` can ask for its outcome.
 
 use std::{
     collections::HashMap,
@@ -46,19 +53,20 @@ pub(crate) const CLUSTER_HEADER: &str = "larder-cluster";
 /// The response header with the node's first [`LogEnd`], from feature level 6.
 pub(crate) const LOG_END_HEADER: &str = "larder-log-end";
 
-/// After so much silence the node gets a ping, and has so long to answer it.
+/// The silence after which the node gets a ping, and the timeout of that ping.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
 /// How long the node may take to accept the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a failure, callers get its reason for so long, without another attempt.
+/// For this long after a stream has failed to open, callers get that error without a new attempt.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
-/// What a stream may bring before it is read. The connection's window is never the limit, so a
-/// scan that nobody reads delays no other stream.
+/// The HTTP/2 receive windows of a stream and of the connection. The connection's window is never
+/// the limit, so a scan that nobody reads delays no other stream.
 const WINDOW_BYTES: (u32, u32) = (1024 * 1024, i32::MAX as u32);
+/// The receive window of a stream on the narrow connection.
 const NARROW_WINDOW_BYTES: u32 = 65_535;
-/// Calls are refused while so many bytes wait for the node.
+/// New calls are refused while the unsent ones exceed this size.
 const MAX_WAITING_BYTES: usize = crate::admission::accounts::SHARD_OUTBOX.fixed();
-/// The most time by which the node answers before its caller gives up.
+/// The node's timeout is shorter than the caller's by up to this time, so that its error arrives.
 const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 
 /// Whether a call may be sent again after its answer was lost.
@@ -72,9 +80,9 @@ pub(crate) enum Repeat {
 
 /// Why a call has no result.
 pub(super) enum Failed {
-    /// The node has not got it.
+    /// The node has not received the call.
     NotSent(String),
-    /// The node may have got it.
+    /// The node may have received the call, but no reply came.
     Lost(String),
     /// The node belongs to another shard, cluster or installation.
     Misdirected(String),
@@ -82,6 +90,7 @@ pub(super) enum Failed {
     Undecided(Error, Box<AskOutcome>),
     /// A numbered write was not applied, and its term is over. The node would take the next one.
     Outdated(Error),
+    /// Any other error, from the node or from a check on this side.
     Refused(Error),
 }
 
@@ -90,19 +99,20 @@ pub(super) fn lost_write(shard: u32, why: &str) -> Error {
     Error::OutcomeUnknown(format!("it was forwarded to shard {shard}, and {why}"))
 }
 
-/// The way to a node.
+/// The connections to one node of another shard.
 pub(super) struct Link {
     /// Its client address.
     pub(super) address: String,
     pub(super) channel: Channel,
     /// A second connection, whose streams buffer little.
     narrow: Channel,
-    /// Where its shard has seen it last. Its name may lead to an earlier address.
+    /// The IP address at which its shard saw it last. DNS may still have an earlier one.
     pub(super) seen: Arc<Mutex<Option<IpAddr>>>,
     open: Mutex<Option<Arc<OpenLink>>>,
-    /// Locked while a stream is opened. Has the last failure of that.
+    /// Locked while a stream is being opened. Holds the time and the cause of the last failed
+    /// attempt.
     opening: tokio::sync::Mutex<Option<(Instant, String)>>,
-    /// When the node was last of no use.
+    /// When the node last failed or gave an unusable answer.
     pub(super) failed_at: Mutex<Option<Instant>>,
     pub(super) made_at: Instant,
     pub(super) round_trips: Mutex<RoundTrips>,
@@ -123,11 +133,11 @@ struct Calls {
     last_id: u64,
     /// Whether new calls need another stream.
     is_over: bool,
-    /// The latest that the node has named.
+    /// The highest term and applied index that the node has reported.
     log_end: Option<LogEnd>,
 }
 
-/// Forgets a call whose caller has gone.
+/// A guard that removes the call with this id from the waiting ones, also if its caller gives up.
 struct Awaited<'a>(&'a OpenLink, u64);
 
 impl Drop for Awaited<'_> {
@@ -145,6 +155,7 @@ impl OpenLink {
     /// Hands out the replies until the stream ends.
     async fn receive(self: Arc<Self>, mut inbox: Inbox) {
         while let Some(reply) = inbox.reply().await {
+            // The id 0 announces that the node stops. Replies to earlier calls may still follow.
             if reply.id == 0 {
                 self.end();
             }
@@ -155,7 +166,7 @@ impl OpenLink {
                 calls.waiting.remove(&reply.id)
             };
             if let Some(caller) = caller {
-                // It may give up just now.
+                // The caller may have given up just now.
                 drop(caller.send(reply));
             }
         }
@@ -212,8 +223,9 @@ impl Link {
         *self.failed_at.lock() = Some(Instant::now());
     }
 
-    /// Makes a call, and returns its answer. The node gets it only if `from` accepts its cluster.
-    /// The call's number gets the node's term, or is dropped if the node has named none.
+    /// Sends a call, and returns its answer. The call is only sent if `from`, this node's router,
+    /// accepts the remote node's cluster. The call's number gets that node's term, or is dropped if
+    /// the node has named none.
     pub(super) async fn call(
         &self,
         from: &Router,
@@ -239,6 +251,7 @@ impl Link {
         }
         let left = deadline.saturating_duration_since(Instant::now());
         call.timeout_ms = (left - (left / 10).min(ANSWER_MARGIN)).as_millis() as u64;
+        // The number, the log index from which to look for the write, and the cluster that gets it.
         let numbered = call.number.take().and_then(|number| {
             let (end, cluster) = (open.calls.lock().log_end?, *open.cluster.get()?);
             Some((WriteNumber { term: end.term, ..number }, end.applied, cluster))
@@ -273,6 +286,7 @@ impl Link {
             Ok(Err(_)) => Err(Failed::Lost(format!("the connection to {} broke", self.address))),
             Err(_) => Err(Failed::Lost(late())),
         };
+        // For a numbered write, tell the caller whether to ask for the outcome, or to retry.
         let answer = answer.map_err(|failed| {
             let Some((number, from_index, cluster)) = numbered else { return failed };
             let is_outdated = open.calls.lock().log_end.is_some_and(|end| end.term > number.term);
@@ -287,16 +301,19 @@ impl Link {
             let (write, cluster) = (Some(number), Bytes::copy_from_slice(&cluster));
             Failed::Undecided(unknown, Box::new(AskOutcome { write, from_index, cluster }))
         })?;
+        // An acknowledged write is a contact, which a recovered cluster must not miss.
         if let Some(&cluster) = open.cluster.get().filter(|_| acknowledges(&answer)) {
             from.note_write(shard, cluster, sent_at, deadline).await.map_err(Failed::Refused)?;
         }
         Ok(answer)
     }
 
+    /// The open stream, if it still takes calls.
     fn present(&self) -> Option<Arc<OpenLink>> {
         self.open.lock().clone().filter(|open| !open.calls.lock().is_over)
     }
 
+    /// Opens a new stream. Concurrent callers share one attempt.
     async fn reopen(&self) -> Result<Arc<OpenLink>, String> {
         let mut failure = self.opening.lock().await;
         if let Some(open) = self.present() {

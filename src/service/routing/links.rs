@@ -1,7 +1,9 @@
-//! Which node of another shard gets a call.
+//! Calls another shard: chooses one of its nodes, retries on others, and limits the memory of the
+//! answers.
 //!
 //! The leader comes first, because that saves a hop. Any other node will do. The configured
-//! addresses come last: they lead to a shard that was founded again, whose members nobody knows.
+//! addresses come last: they lead to a shard that was bootstrapped again, whose members nobody
+//! knows.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -27,7 +29,7 @@ use crate::{
     service::Ctx,
 };
 
-/// For so long after a failure, other nodes are preferred.
+/// For this long after a node has failed, other nodes are preferred.
 const DISTRUST: Duration = Duration::from_secs(3);
 /// The pause before a node is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -91,8 +93,8 @@ impl Links {
         Link::new(address, to.with_tls(self.tls.clone())).map(Arc::new)
     }
 
-    /// Replaces a link that has reached a wrong node, because its connection would last. DNS may
-    /// still name an IP address that a pod of another shard has got since.
+    /// Replaces a link that has reached a wrong node, so that its address is resolved again. DNS
+    /// may have named an IP address that now belongs to a pod of another shard.
     fn renew(&self, shard: u32, wrong: &Arc<Link>) {
         if wrong.made_at.elapsed() < RENEWAL_PAUSE {
             return;
@@ -107,7 +109,8 @@ impl Links {
         }
     }
 
-    /// The best node of a shard, and whether all have failed lately.
+    /// The first node of a shard that has not failed lately, with `false`. If all have, the one
+    /// whose failure is the oldest, with `true`.
     fn best(&self, shard: u32) -> Option<(Arc<Link>, bool)> {
         let by_shard = self.by_shard.read();
         let links = by_shard.get(&shard)?;
@@ -156,13 +159,15 @@ impl Router {
         Ok(self.best_link(shard)?.0.stream_channel(is_narrow))
     }
 
+    /// Wraps a request in a call that names the intended shard and installation.
     pub(super) fn addressed(&self, shard: u32, request: Request) -> Call {
         let installation = self.installation().map(|id| Bytes::copy_from_slice(&id));
         let installation = installation.unwrap_or_default();
         Call { shard, installation, request: Some(request), ..Call::default() }
     }
 
-    /// Makes a call to any node of another shard, and returns the answer.
+    /// Calls any node of another shard, and returns the answer. A large answer holds a memory
+    /// permit until it is dropped.
     ///
     /// # Errors
     /// Those of the node. `Unavailable` if none serves in time, and `OutcomeUnknown` if the answer
@@ -187,6 +192,7 @@ impl Router {
                 None => self.call_any(shard, request, repeat, ctx.remaining(begun)).await?.0,
             };
             if matches!(request, Request::Changes(_)) {
+                // Later `local` reads of the nearest member must see these changes.
                 self.note_seen(shard, decode::<ChangesAnswer>(answer.clone())?.revision);
             }
             if needs_quorum {
@@ -195,7 +201,8 @@ impl Router {
             }
             let bytes = answer.len();
             if offered_bytes(request) > budget.bytes().max(bytes) as u64 {
-                // The caller has the node's largest permit, and its command may need several calls.
+                // The caller already has a permit that covers the answer and exceeds this budget.
+                // Its command may need several calls.
                 return Ok(answer);
             }
             // The outcome of a write must not be lost.
@@ -212,7 +219,8 @@ impl Router {
         }
     }
 
-    /// The same, with the node that has answered. The answer counts in no budget.
+    /// Tries the nodes of a shard until one answers, the deadline is near, or a retry is unsafe.
+    /// Returns the answer, which counts in no budget, and the link that was called last.
     pub(super) async fn call_any(
         &self,
         shard: u32,

@@ -1,25 +1,31 @@
-//! The keyspaces that each shard knew at one of its revisions.
+//! Lists the keyspaces that each shard knew at one of its revisions.
+//!
+//! `cross_shard::watch_starts` uses these listings to find a position from which a watch misses no
+//! change of a keyspace.
 
 use super::Router;
 use crate::state::{Machine, Position, ShardTable, is_database};
 
-/// What one shard knew at one moment.
+/// The keyspaces that one shard knew of at `position`, including those of other shards.
 pub(crate) struct Listing {
     pub(crate) shard: u32,
     pub(crate) position: Position,
     pub(crate) keyspaces: Vec<Listed>,
 }
 
+/// A keyspace in a listing.
 pub(crate) struct Listed {
     pub(crate) id: u32,
     /// The shard on which it was created; `None` once it has moved or is spread.
     pub(crate) original_owner: Option<u32>,
-    /// A position before all its later changes, if the listing's shard had all of it.
+    /// A position before all later changes of the keyspace. `None` unless the listing's shard owned
+    /// the whole keyspace.
     pub(crate) position: Option<Position>,
 }
 
 impl Listing {
-    /// `own` are the ids of the shard's keyspaces, because its table lacks the databases.
+    /// The listing of a table at `revision`. The table lacks the numbered databases, so they come
+    /// from `own`, the ids of the shard's keyspaces.
     fn of_table(table: &ShardTable, revision: u64, own: impl Iterator<Item = u32>) -> Self {
         let listed = |(id, owner): (u32, Option<u32>)| {
             // After a freeze, the revisions of the target count.

@@ -1,4 +1,5 @@
-//! A shard that has lost its data: which keyspaces begin empty, and its max memory.
+//! Helps a shard that starts again after it has lost data: restores its max memory from another
+//! shard, and reports the keyspaces that begin empty.
 
 use super::{Router, reports::limits_of};
 use crate::{
@@ -9,8 +10,9 @@ use crate::{
 };
 
 impl Router {
-    /// The keyspaces that begin empty when this shard learns a table. While it waits for a shard,
-    /// it may also learn of them from one that it has heard before.
+    /// The keyspaces that will begin empty once this shard learns `told`, another shard's table.
+    /// `None` unless this cluster still waits for some shard. The table need not be from that
+    /// shard.
     pub(super) fn lost_by(&self, told: &ShardTable) -> Option<RecoveryPreview> {
         let machine = self.host.node()?.state().read();
         let waits = !machine.shard_table()?.unheard().is_empty();
@@ -35,6 +37,7 @@ impl Router {
         }
     }
 
+    /// Logs the lost data, and records an event for each keyspace that begins empty.
     pub(super) fn record_losses(&self, outlook: RecoveryPreview) {
         let RecoveryPreview { empty, empty_partitions, stale_keys, .. } = outlook;
         for (database, keys) in stale_keys {

@@ -1,4 +1,5 @@
-//! Channels and Redis clients on the nodes of other shards.
+//! Sends Pub/Sub messages, and requests about Redis clients, to the nodes of other shards. Also
+//! registers the handler for the Redis commands that those nodes forward.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,8 +16,8 @@ use crate::{
     state::WriteNumber,
 };
 
-/// Runs a command of a client of another shard, which has come with this number, over this
-/// connection.
+/// Runs a Redis command that a node of another shard has forwarded. It gets the write's number, if
+/// any, and the connection on which the command arrived.
 pub type RunRedis = Box<
     dyn Fn(
             RedisCommand,
@@ -30,7 +31,7 @@ pub type RunRedis = Box<
 >;
 
 impl Router {
-    /// Runs commands of Redis clients in this way from now on. Only the first call counts.
+    /// Sets the handler for forwarded Redis commands. Only the first call counts.
     pub fn on_redis(&self, run: RunRedis) {
         let _ = self.run_redis.set(run);
     }
@@ -82,6 +83,7 @@ impl Router {
             heard.values().flat_map(|heard| &heard.report.members).map(|one| one.id).collect()
         };
         for id in ids {
+            // `queue` returns true if the node has no sending task yet.
             if !self.relay.queue(id, published).await {
                 continue;
             }

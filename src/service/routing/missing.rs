@@ -1,17 +1,19 @@
-//! The declared keyspaces that do not exist or are not spread, for `larder check`.
+//! Reports the keyspaces that the settings declare, but that do not exist or are not spread, for
+//! `larder check`.
 
 use super::Router;
 use crate::{error::Error, proto::link::MissingKeyspace};
 
 impl Router {
-    /// Notes why a declared keyspace was not created, or that nothing prevents it.
+    /// Records why a declared keyspace could not be created. `None` clears the reason.
     pub(crate) fn note_refusal(&self, name: &str, error: Option<&Error>) {
         if let Some(reason) = self.declared.lock().get_mut(name) {
             *reason = error.map(ToString::to_string).unwrap_or_default();
         }
     }
 
-    /// Only the setting of shard 0 counts, and only its leader knows the reasons.
+    /// The declared keyspaces that do not exist or are not spread, with the reasons. Empty except
+    /// on shard 0, whose settings count. Only its leader knows the reasons.
     pub(super) fn missing_keyspaces(&self) -> Vec<MissingKeyspace> {
         let Some(node) = self.host.node().filter(|_| self.number == 0) else { return Vec::new() };
         let (declared, machine) = (self.declared.lock(), node.state().read());

@@ -90,7 +90,7 @@ mod takeover;
 pub(super) mod wire;
 mod writes;
 
-/// What a node is told about shards.
+/// A node's settings for shards, and the services that its router needs.
 pub struct ShardOptions {
     /// The number of its own shard.
     pub number: u32,
@@ -100,7 +100,7 @@ pub struct ShardOptions {
     pub drain_evicts: bool,
     /// The names in the setting `keyspaces`.
     pub declared: Vec<String>,
-    /// Resolves their names.
+    /// Resolves the host names in the addresses of other shards.
     pub resolver: Arc<dyn Resolver>,
     /// TLS for connections to other nodes.
     pub tls: Option<DialTls>,
@@ -112,7 +112,9 @@ pub struct ShardOptions {
 
 /// Knows where each keyspace is, and calls the other shards.
 pub struct Router {
+    /// The number of this node's shard.
     pub(super) number: u32,
+    /// The client addresses of all shards, from the settings.
     pub(super) configured: BTreeMap<u32, Vec<String>>,
     pub(super) host: Arc<PeerHost>,
     /// The cache of this shard, once the node runs.
@@ -128,11 +130,11 @@ pub struct Router {
     contacts: contacts::Contacts,
     pub(super) links: Links,
     local_reads: nearest::LocalReads,
-    /// For the calls of other nodes.
+    /// The memory budgets for incoming calls.
     pub(super) calls: Capacity,
-    /// What the other shards have said last.
+    /// The last report of each other shard.
     pub(super) heard: Mutex<BTreeMap<u32, Heard>>,
-    /// For each shard, when this node began the last question whose answer it has learned.
+    /// For each shard, when this node last asked for a table that it has then learned.
     learned: [tokio::sync::Mutex<Option<Instant>>; MAX_SHARDS as usize],
     /// For each shard that is down, when a request last asked whether it is back.
     probed: [tokio::sync::Mutex<Option<Instant>>; MAX_SHARDS as usize],
@@ -250,13 +252,13 @@ impl Router {
             .unwrap_or(0)
     }
 
-    /// The same for a key, also if the keyspace is spread.
+    /// The shard that has a key, as far as this node knows, also if the keyspace is spread.
     pub fn shard_of_key(&self, keyspace: u32, key: &[u8]) -> u32 {
         let map = self.partition_map(keyspace);
         map.map_or_else(|| self.shard_of(keyspace), |map| map.owner_of_key(key))
     }
 
-    /// The same for a partition.
+    /// The shard that has a partition, or the whole keyspace if that is not spread.
     pub(crate) fn owner_of(&self, keyspace: u32, partition: u8) -> u32 {
         let map = self.partition_map(keyspace);
         map.map_or_else(|| self.shard_of(keyspace), |map| map.owner(partition))

@@ -39,7 +39,7 @@ use crate::{
 
 /// A member that takes longer for a probe gets no reads.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member's distance is the shortest of so many round trips.
+/// How many round trips are kept. The shortest one is the member's distance.
 const SAMPLES: usize = 16;
 /// Fewer round trips say little: the first one includes the handshake.
 const MIN_SAMPLES: usize = 3;
@@ -49,6 +49,7 @@ const MARGIN: Duration = Duration::from_millis(1);
 /// What a node keeps for `local` reads of other shards.
 #[derive(Default)]
 pub(super) struct LocalReads {
+    /// Whether this node has forwarded a `local` read, and so measures round trips.
     are_used: AtomicBool,
     /// For each shard, the revision up to which this node has got changes.
     seen: [AtomicU64; MAX_SHARDS as usize],
@@ -106,7 +107,7 @@ impl Router {
         })
     }
 
-    /// `None` while no member of the shard answers its probes.
+    /// The first link whose member counts as near. `None` while no member answers its probes.
     pub(super) fn nearest(&self, shard: u32) -> Option<Arc<Link>> {
         let links = self.links.all(shard);
         let distance = |link: &Arc<Link>| link.round_trips.lock().distance();
@@ -134,7 +135,8 @@ impl Router {
         }
     }
 
-    /// Sends a `local` read to the nearest member. `None` if the caller must ask any node.
+    /// Sends a `local` read to the nearest member. `None` if the caller must make an ordinary call:
+    /// that member is unknown, has failed, or is the one that an ordinary call reaches too.
     pub(super) async fn read_nearby(
         &self,
         shard: u32,

@@ -1,4 +1,4 @@
-//! Why moves and drains do not go on. Placement notes that here, for the report of this shard.
+//! The reasons why moves and drains wait. Placement records them here for this shard's report.
 
 use std::collections::BTreeMap;
 

@@ -14,12 +14,12 @@ use crate::{
     service::{Consistency, Ctx},
 };
 
-/// No election takes so long.
+/// How long a shard must be down before its requests are refused. No election takes this long.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Before it is refused, a request asks whether the shard has just come back.
+/// How long a request waits for a sign that the shard has just come back, before it is refused.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The time in which no quorum of a shard has answered.
+/// Since when no quorum of a shard has answered, and the latest error.
 #[derive(Debug, Clone)]
 pub(crate) struct Outage {
     pub(super) since: Instant,
@@ -75,14 +75,16 @@ impl Router {
         self.long_outage(shard, needs_quorum).map_or(Ok(()), Err)
     }
 
-    /// Asks a shard for its report. Callers share their questions.
+    /// Asks a shard for its report, which ends the outage if it is confirmed. Concurrent callers
+    /// share one request.
     async fn probe(&self, shard: u32) {
         let called = Instant::now();
         let Some(probed) = self.probed.get(shard as usize) else { return };
         let mut probed = probed.lock().await;
         if probed.is_none_or(|asked| asked < called) {
             *probed = Some(Instant::now());
-            // An answer is noted. So short a silence proves nothing.
+            // `ask` records an answer. The short timeout cancels it, so that silence records
+            // nothing.
             let asked = self.ask(shard, false, Ctx::within(REPORT_TIMEOUT));
             drop(timeout(PROBE_TIMEOUT, asked).await);
         }

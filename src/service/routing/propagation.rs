@@ -1,8 +1,11 @@
-//! Acknowledges a change of a keyspace only once every owner has it.
+//! Acknowledges new settings or the drop of a keyspace only once every owner has the change.
 //!
-//! One shard commits the change, and the others learn it from that shard's table. An owner counts
-//! as informed only when its own confirmed table shows the change. If an owner is down before the
-//! commit, nothing is applied. If it fails later, the outcome is unknown.
+//! An *owner* is a shard that has the keyspace or some of its partitions. One shard commits the
+//! change, and the others learn it from that shard's table. An owner counts as informed only when
+//! its own table, confirmed by its quorum, shows the change. If an owner is down before the commit,
+//! nothing is applied. If it fails later, the outcome is unknown.
+//!
+//! The name of a dropped keyspace stays reserved until shard 0 knows that every owner has the drop.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +31,7 @@ use crate::{
 /// The pause before a shard is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Leaves time to report which shard is missing.
+/// Four fifths of the timeout, which leaves time to report which shard is missing.
 fn most_of(ctx: Ctx) -> Ctx {
     Ctx::within(ctx.timeout / 5 * 4)
 }
@@ -50,6 +53,7 @@ impl Router {
         ctx: Ctx,
     ) -> Result<Applied> {
         let begun = Instant::now();
+        // Before the commit, this finds the owners, and proves that all of them are up.
         let owners = self.propagate(id, BTreeSet::new(), most_of(ctx)).await.map_err(|error| {
             Error::Unavailable(format!(
                 "the change needs all shards of the keyspace: {}",
@@ -132,22 +136,22 @@ impl Router {
         })
     }
 
-    /// The table of shard 0, once it has learned from the owner of the keyspace with this name. If
-    /// that is not spread, only its owner knows of a drop at once.
+    /// Has shard 0 learn from the owner of the keyspace with this name, and returns the table of
+    /// shard 0. If the keyspace is not spread, only its owner knows of a drop at once.
     async fn ask_owners_of(&self, name: &str, ctx: Ctx) -> Result<ShardTable> {
         let (begun, mut asked) = (Instant::now(), BTreeSet::from([0]));
         loop {
             let first = self.confirmed_table(0, ctx.remaining(begun)).await?;
             let placement = first.placements().find(|one| one.name == name);
             let owner = placement.map(|one| one.frozen.map_or(one.shard, |(_, target)| target));
-            // It may have moved on.
+            // The keyspace may have moved on, so repeat until the table names no new owner.
             let Some(owner) = owner.filter(|owner| asked.insert(*owner)) else { return Ok(first) };
             self.teach(0, owner, ctx.remaining(begun)).await?;
         }
     }
 
-    /// Gives these shards, and all owners of partitions, each change of a keyspace that one of them
-    /// has. Returns the shards.
+    /// Makes `shards` and all owners of the keyspace learn every change of it that any of them has.
+    /// Returns all these shards.
     async fn propagate(
         &self,
         id: u32,
@@ -176,7 +180,8 @@ impl Router {
         Ok(shards)
     }
 
-    /// Has the shard with this table learn, until it lacks no change that `others` have.
+    /// Has the shard with this `table` learn, until it has every change of the keyspace that the
+    /// tables in `others` have.
     async fn inform(
         &self,
         mut table: ShardTable,

@@ -1,4 +1,9 @@
-//! What shards say about themselves, and what a node makes of it.
+//! Builds this shard's report, asks other shards for theirs, and keeps the last report of each.
+//!
+//! A *report* has a shard's members, keyspaces, limits and clock. It is *confirmed* if a quorum of
+//! the shard has shown that the reporting node is current. Only then does it include the shard's
+//! table. This file also explains why this shard does not serve, and measures the offset between
+//! two shards' clocks for a move.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -30,7 +35,7 @@ const SILENT: Duration = Duration::from_secs(2);
 /// The feature level that has shards.
 pub(crate) const LEVEL: u32 = 3;
 
-/// What another shard has said last.
+/// The last report of another shard, and whether that shard is reachable.
 #[derive(Default)]
 pub(crate) struct Heard {
     pub(crate) report: Report,
@@ -38,7 +43,7 @@ pub(crate) struct Heard {
     pub(crate) address: String,
     /// The last table that its majority has confirmed.
     pub(crate) table: Option<ShardTable>,
-    /// Why the last question got no answer.
+    /// Why the last request for a report got no answer; `None` if it got one.
     pub(crate) silence: Option<String>,
     /// Set while no quorum of it answers.
     pub(crate) outage: Option<Outage>,
@@ -54,14 +59,15 @@ impl Heard {
         }
     }
 
-    /// What it says about a keyspace that is spread or being divided.
+    /// The report's entry for a keyspace that is spread or being divided.
     pub(crate) fn spread(&self, id: u32) -> Option<&pb::Spread> {
         self.report.spread.iter().find(|one| one.id == id)
     }
 }
 
 impl Router {
-    /// What this shard says about itself. Only a confirmed report has the table.
+    /// This shard's report. With `is_confirmed`, the caller has caught up with a quorum, and the
+    /// report includes the table.
     pub(crate) fn report(&self, is_confirmed: bool) -> Result<Report> {
         self.report_at_level(is_confirmed, FEATURE_LEVEL)
     }
@@ -228,7 +234,8 @@ impl Router {
         Some(format!("it waits for shard {other}{why}"))
     }
 
-    /// Asks another shard for its report, and notes it. Returns its table.
+    /// Asks another shard for its report, and stores it. Returns its table. With `with_reads`, the
+    /// shard also collects the hits and misses of its members.
     ///
     /// # Errors
     /// `Unavailable` unless a majority of the shard confirms the table.
@@ -236,7 +243,8 @@ impl Router {
         Ok(self.ask_for_report(shard, with_reads, ctx).await?.0)
     }
 
-    /// The same with the whole report. Another question may have replaced the noted one by now.
+    /// As `ask`, but also returns the report: a concurrent request may have replaced the stored
+    /// one. Starts or ends the shard's outage.
     pub(crate) async fn ask_for_report(
         &self,
         shard: u32,
@@ -257,6 +265,7 @@ impl Router {
         asked
     }
 
+    /// Fetches and stores a report, and updates the links to the shard's members.
     async fn note_report(
         &self,
         shard: u32,
@@ -266,7 +275,7 @@ impl Router {
         let request = Request::Report(pb::AskReport { with_reads, only_clock: false });
         let begun = Instant::now();
         let answer = self.call_any(shard, &request, Repeat::Safe, ctx).await;
-        // It is kept for long, so it must not share the memory of the stream.
+        // The report is kept for long, so it must not share the stream's buffer.
         let own = |answer: Bytes| decode::<Report>(Bytes::copy_from_slice(&answer));
         let answer = match answer.and_then(|(answer, link)| Ok((own(answer)?, link))) {
             Ok((report, link)) => {
@@ -325,8 +334,8 @@ impl Router {
         all
     }
 
-    /// The same with the hits and misses. This node also learns all keyspaces, or else counts
-    /// shard 0 as unanswered.
+    /// Collects the hits and misses of the other shards, and learns all keyspaces. If learning
+    /// fails, shard 0 counts as unanswered.
     pub async fn survey(&self, ctx: Ctx) -> ReadCounts {
         let soon = Ctx::within(ctx.timeout.min(REPORT_TIMEOUT));
         let (mut all, learned) = tokio::join!(self.ask_all(true, ctx), self.learn_keyspaces(soon));
@@ -336,7 +345,7 @@ impl Router {
         all
     }
 
-    /// A report of any shard that is as of now.
+    /// A new, confirmed report of any shard, including this one.
     pub(crate) async fn fresh_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         if shard == self.number {
             self.catch_up(ctx).await?;
@@ -354,8 +363,8 @@ impl Router {
         Ok(Report { now_ms: node.clock_estimate().0, ..Report::default() })
     }
 
-    /// The clock of another shard. A whole report with the rows of partitions would take longer,
-    /// and a freeze lasts as long as the answer is uncertain.
+    /// The replicated clock of another shard, in milliseconds. It asks only for the clock if it
+    /// can: a slow answer makes the offset uncertain, which prolongs the freeze of a move.
     async fn clock_of(&self, shard: u32, ctx: Ctx) -> Result<i64> {
         let level = self.heard.lock().get(&shard).map_or(0, |heard| heard.report.feature_level);
         if level < SPREAD_LEVEL {
@@ -366,9 +375,10 @@ impl Router {
         Ok(decode::<Report>(self.call(shard, &request, Repeat::Safe, ctx).await?)?.now_ms)
     }
 
-    /// How far the clock of another shard is ahead, in milliseconds. A slow call widens the range.
+    /// The bounds on how far another shard's clock is ahead of this shard's, in milliseconds. A
+    /// slow call widens the range.
     pub(crate) async fn clock_ahead_ms(&self, shard: u32, ctx: Ctx) -> Result<RangeInclusive<i64>> {
-        /// A wider range is worth another call, because keys would expire so much later.
+        /// A wider range is worth another call, because moved keys may expire late by its width.
         const NARROW_MS: i64 = 20;
         const CALLS: usize = 3;
         let (node, mut least, mut most) = (self.node()?, i64::MIN, i64::MAX);
@@ -385,8 +395,8 @@ impl Router {
         Ok(least..=most)
     }
 
-    /// How far the date is ahead of the clock of a key's shard; `None` if that is this one, or has
-    /// not answered yet.
+    /// How far wall-clock time is ahead of the replicated clock on a key's shard. `None` if that is
+    /// this shard, or has not answered yet.
     pub fn date_ahead_ms(&self, keyspace: &KeyspaceName, key: &[u8]) -> Option<i64> {
         let shard = Some(self.shard_of_key(self.id_of(keyspace)?, key))
             .filter(|shard| *shard != self.number)?;
@@ -432,6 +442,7 @@ pub(crate) fn table_of(report: &Report) -> Result<Option<ShardTable>> {
     table.transpose().map_err(unreadable)
 }
 
+/// The settings and counts of a keyspace in a report.
 pub(crate) fn counts(report: &Report, keyspace: u32) -> Option<&pb::Keyspace> {
     report.keyspaces.iter().find(|one| one.id == keyspace)
 }

@@ -1,7 +1,8 @@
-//! [`Routed`]: the cache of all shards.
+//! [`Routed`]: the [`Cache`] that takes each request to the shard that has its keyspace.
 //!
-//! It takes writes and small queries to their shard. For values, views and changes it only names
-//! the shard, because they refer to the memory of a node: see `reads`.
+//! It forwards writes and small queries. A read of values, a view or changes refers to the memory
+//! of a node, so it fails with `Elsewhere`, and the caller forwards it (see `cross_shard::reads`).
+//! A request waits here while its keyspace is frozen for a move.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,7 +35,8 @@ const FROZEN_PAUSE: Duration = Duration::from_millis(5);
 #[derive(Clone)]
 pub struct Routed {
     router: Arc<Router>,
-    /// False for the calls of other nodes, which go to the next shard themselves.
+    /// Whether requests are forwarded. False for the calls of other nodes, which get the owner's
+    /// number and go there themselves.
     forwards: bool,
 }
 
@@ -49,7 +51,9 @@ impl Routed {
         Arc::new(Self { router, forwards: false })
     }
 
-    /// Makes sure that this node is not behind when it names another shard to a node.
+    /// Prepares the check of where a request belongs: refuses it on a starting or fenced node, and
+    /// learns of a new keyspace. Before this node redirects another node, it catches up with its
+    /// leader.
     async fn locate(&self, needs: Needs<'_>, ctx: Ctx) -> Result<()> {
         self.router.node()?;
         self.router.check_fence()?;
@@ -60,6 +64,7 @@ impl Routed {
         Ok(())
     }
 
+    /// Writes on the shard that has the keyspace. Some operations concern all shards or all owners.
     async fn write_anywhere(&self, command: Command, ctx: Ctx) -> Result<Applied> {
         let (router, begun) = (&self.router, Instant::now());
         if !command.operation.has_placement() {
@@ -84,7 +89,8 @@ impl Routed {
             }
             _ => self.write_at_owner(&command, ctx).await,
         };
-        // The caller sends the write of an adopted database again, in the same session.
+        // If the keyspace is gone, its former owner may have the outcome of an earlier attempt in
+        // this session. For an adopted database, the caller sends the write again instead.
         let is_dropped = is_gone(&written) && !is_database(command.keyspace);
         if self.forwards && command.session.is_some() && is_dropped {
             return router.earlier_outcome(command, ctx.remaining(begun)).boxed().await;
@@ -92,6 +98,7 @@ impl Routed {
         written
     }
 
+    /// Writes on this shard, or forwards the write to the keyspace's owner.
     async fn write_at_owner(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
         let (router, begun) = (&self.router, Instant::now());
         // The node that has numbered a write looks for its outcome on this shard.
@@ -104,9 +111,11 @@ impl Routed {
         })
     }
 
-    /// Writes on this shard, once it serves the keyspace.
+    /// Writes on this shard, once it serves the keyspace. If the placement has changed before the
+    /// write is applied, this node catches up and checks again.
     async fn write_here(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
         let (router, begun) = (&self.router, Instant::now());
+        // Shard 0 opens sessions. Another shard adopts one after its first write there is rejected.
         let mut unadopted = command.session.filter(|_| router.number != 0);
         let needs = Needs::Command(command);
         self.locate(needs, ctx).await?;
@@ -148,6 +157,7 @@ impl Routed {
         }
     }
 
+    /// Reads on this shard. Sessions come from shard 0, and a lease from the keyspace's owner.
     async fn read_anywhere(&self, query: Query, fresh: Consistency, ctx: Ctx) -> Result<Answer> {
         let (router, begun) = (&self.router, Instant::now());
         if query == Query::Sessions && router.number != 0 {
@@ -179,7 +189,7 @@ impl Routed {
             _ => None,
         };
         let needs = keyspace.map(|keyspace| Needs::Query(keyspace, query));
-        // What a new node knows of the shards is as old as its keys.
+        // A new node's table is as stale as its keys, so it must have caught up once.
         let needs_table = needs.is_some() || *query == Query::Keyspaces;
         if needs_table && matches!(fresh, Consistency::Local { .. }) {
             router.node()?.leader_view().check_caught_up()?;
@@ -232,6 +242,7 @@ impl Routed {
         }
     }
 
+    /// Resolves a keyspace's name. If this shard does not know it, learns from shard 0 first.
     async fn find(&self, name: &str, ctx: Ctx) -> Result<u32> {
         let (router, begun) = (&self.router, Instant::now());
         let found = router.local()?.keyspace(name, ctx).await;
@@ -243,8 +254,8 @@ impl Routed {
         found.ok_or_else(|| learned.err().unwrap_or(Rejection::NoKeyspace.into()))
     }
 
-    /// The same for a database that the settings declare. No write may create it, because it would
-    /// have the wrong cap and policy.
+    /// Resolves the name of a numbered database that the settings declare as a keyspace. A write
+    /// must not begin to use the database, because it would have the wrong max memory and policy.
     async fn find_declared(&self, name: &str, ctx: Ctx) -> Result<u32> {
         let (router, begun) = (&self.router, Instant::now());
         let id = match router.are_several() {

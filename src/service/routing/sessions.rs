@@ -1,7 +1,7 @@
-//! Sessions on several shards.
+//! Keeps the sessions for exactly-once writes valid on all shards.
 //!
-//! Shard 0 opens and closes them. Another shard adopts a session with its first write there. Its
-//! leader tells shard 0 which sessions are in use, and forgets those that have ended.
+//! Shard 0 opens and closes sessions. Another shard *adopts* a session with its first write there.
+//! That shard's leader tells shard 0 which sessions are in use, and forgets those that have ended.
 
 use std::collections::BTreeMap;
 
@@ -42,12 +42,13 @@ impl Router {
         Ok(pb::Sessions { open: all.into_iter().map(session).collect(), revision, clock_ms })
     }
 
+    /// Asks shard 0 which of the `used` sessions are open, or for all sessions if `used` is empty.
     async fn ask_for_sessions(&self, used: Vec<pb::Session>, ctx: Ctx) -> Result<pb::Sessions> {
         let request = Request::Sessions(pb::AskSessions { used });
         decode(self.call(0, &request, Repeat::Safe, ctx).await?)
     }
 
-    /// Answers another shard, and keeps the sessions open that are used there.
+    /// On shard 0, answers `ask_for_sessions`, and extends the sessions that the caller has used.
     pub(crate) async fn answer_sessions(&self, used: Vec<pb::Session>, ctx: Ctx) -> Result<Bytes> {
         let mut all = self.own_sessions(Consistency::Linearizable, ctx).await?;
         if used.is_empty() {
@@ -57,7 +58,7 @@ impl Router {
         all.open.retain(|one| used.contains_key(&one.id));
         let longer = |one: &pb::Session| {
             let left_ms = u64::try_from(used[&one.id]).ok()?.min(one.idle_ms);
-            // As for a write here, a small step is not worth its entry.
+            // As for a write on this shard, a small extension is not worth a log entry.
             let gain = i128::from(left_ms) - i128::from(one.left_ms);
             (gain > i128::from(one.idle_ms / 16)).then_some((one.id, left_ms))
         };
@@ -68,7 +69,7 @@ impl Router {
         Ok(encode(&all))
     }
 
-    /// The answer to [`ListSessions`].
+    /// Answers [`ListSessions`] with the sessions of shard 0.
     pub(super) async fn sessions_of_first(&self, ctx: Ctx) -> Result<Answer> {
         let pb::Sessions { open, revision, clock_ms } =
             self.ask_for_sessions(Vec::new(), ctx).await?;
@@ -87,11 +88,12 @@ impl Router {
         })
     }
 
-    /// Takes writes of a session on this shard from now on.
+    /// Adopts a session, so that this shard accepts its writes from now on.
     ///
     /// # Errors
     /// `SessionExpired` unless it is open on shard 0.
     pub(super) async fn adopt(&self, session: u64, ctx: Ctx) -> Result<()> {
+        // `i64::MAX` asks shard 0 to renew the session for its whole idle time.
         let used = vec![pb::Session { id: session, left_ms: i64::MAX, ..Default::default() }];
         // The write has not been applied, whatever becomes of these steps.
         let not_applied = |error: Error| match error.applied() {
@@ -110,6 +112,7 @@ impl Router {
     /// # Errors
     /// `NoKeyspace` if none does.
     pub(super) async fn earlier_outcome(&self, command: Command, ctx: Ctx) -> Result<Applied> {
+        // With this id the write cannot be applied, but its session still returns a stored outcome.
         let command = Command { keyspace: NO_KEYSPACE, ..command };
         let ask = |shard| self.write_on(shard, command.clone(), Repeat::Safe, ctx);
         let answers = join_all(self.others().into_iter().map(ask)).await;
@@ -131,6 +134,7 @@ impl Router {
         }
     }
 
+    /// Reports this shard's sessions to shard 0, and forgets those that have ended there.
     async fn compare_sessions(&self) -> Result<()> {
         let used = self.own_sessions(Consistency::LOCAL, STEP).await?.open;
         if used.is_empty() {

@@ -37,8 +37,8 @@ impl Router {
         Some(now.0.saturating_sub(recovered_at.0).max(0).cast_unsigned())
     }
 
-    /// Whether the cluster of another shard was recovered before this node's last contact with its
-    /// predecessor.
+    /// Whether `cluster`, the recovered cluster of another shard, must not be admitted: this node
+    /// has had a contact with the old cluster since the recovery. `report` arrived at `got_at`.
     pub(crate) fn is_outdated(
         &self,
         shard: u32,
@@ -52,8 +52,9 @@ impl Router {
         })
     }
 
-    /// Checks this cluster's takeover against a report. `age_ms` is [`Self::recovery_age_ms`] from
-    /// before the question. The leader gives up if the check fails.
+    /// Checks that another shard's report has no contact with the old cluster since this cluster's
+    /// recovery. `age_ms` is [`Self::recovery_age_ms`] from before the report was requested. If the
+    /// check fails, the leader gives up the takeover.
     pub(crate) fn check_takeover(&self, report: &Report, age_ms: Option<u64>) -> Result<()> {
         let Some((own, age_ms)) = self.own_cluster().zip(age_ms) else { return Ok(()) };
         if !has_rival(&report.contacts, self.number, own.0, age_ms) {
@@ -66,7 +67,7 @@ impl Router {
         Err(Error::Unavailable(format!("shard {}: {ABANDONED}", self.number)))
     }
 
-    /// The same with all reachable nodes of a shard that has admitted this cluster.
+    /// Runs that check on all reachable nodes of a shard that has admitted this cluster (rule 2).
     pub(super) async fn confirm_takeover(&self, shard: u32, ctx: Ctx) -> Result<()> {
         let Some(age_ms) = self.recovery_age_ms() else { return Ok(()) };
         let ctx = Ctx::within(REPORT_TIMEOUT.min(ctx.timeout / 2));

@@ -1,4 +1,4 @@
-//! Errors and the terms of reads, as they travel between shards.
+//! Converts replies, errors and read consistency levels to and from the messages between shards.
 
 use std::time::Duration;
 

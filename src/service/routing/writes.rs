@@ -39,7 +39,7 @@ impl Router {
         )
     }
 
-    /// Takes a step on a shard.
+    /// Commits a step, which changes the shard table, in the log of `shard`.
     pub(crate) async fn step_on(&self, shard: u32, step: ShardStep, ctx: Ctx) -> Result<Applied> {
         let repeat =
             if matches!(step, ShardStep::Create { .. }) { Repeat::Never } else { Repeat::Safe };
@@ -54,7 +54,7 @@ impl Router {
             others = self.undrained(ctx).await?;
             others.retain(|shard| *shard != self.number);
         }
-        // What would fail on the way is refused before anything changes.
+        // Before anything changes, check that each shard serves and would accept the command.
         for shard in &others {
             let limits = limits_of(&self.fresh_report(*shard, ctx.remaining(begun)).await?);
             if let Operation::SetLimits { cap: cap @ 1.., evict: false } = command.operation

@@ -1,7 +1,9 @@
-//! The backup of all shards for a client, or of this shard for a node that joins them.
+//! Streams a backup: that of one shard, or one that joins the backups of all shards.
 //!
-//! That node reads one backup after the other. Then it looks for the keyspaces and partitions that
-//! have moved meanwhile to a shard that it has read already.
+//! The client's node first collects the *head*, which lists the keyspaces of all shards. It then
+//! reads the shards' backups one after the other, and asks each only for the keyspaces and
+//! partitions that it still lacks. At last it fetches those that have meanwhile moved to a shard
+//! that it had already read.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,16 +20,16 @@ use crate::{
     state::PartitionSet,
 };
 
-/// How often the node asks all shards for their heads while keyspaces move.
+/// The most attempts to collect a complete head while keyspaces move.
 const MOST_LOOKS: usize = 3;
 
-/// What a backup has.
+/// Which shards and keyspaces a backup covers.
 pub(crate) struct BackupScope {
     /// Whether this node joins the backups of several shards.
     is_of_all: bool,
     /// The shards that are left out.
     without: Vec<u32>,
-    /// What the node that asks for this shard's backup still lacks.
+    /// If a joining node asks for this shard's backup: the keyspaces and partitions that it needs.
     lacking: Option<Lacking>,
 }
 
@@ -63,7 +65,8 @@ impl BackupStream {
 }
 
 impl ShardStreams {
-    /// Checks a request. A node gets only this shard, because it joins the backups itself.
+    /// Checks a request, and returns its scope. With `is_for_node`, the caller is a node that joins
+    /// the backups itself, so it gets only this shard.
     pub(crate) fn backup_scope(
         &self,
         request: &pb::BackupRequest,
@@ -104,7 +107,7 @@ impl ShardStreams {
             false => self.frontend.freeze(self.cluster_id(), 0, lacking, ctx).await?.head,
         };
         let mut bytes = Vec::new();
-        // Memory does not fail.
+        // Writing to memory cannot fail.
         Writer::begin(&mut bytes, &head).map_err(backup_failed)?;
         Ok(bytes)
     }
@@ -177,7 +180,8 @@ async fn head_of_all(streams: &ShardStreams, without: &[u32], ctx: Ctx) -> Resul
             });
         }
         let mut head = Head { without_shards: without.to_vec(), ..join_heads(heads) };
-        // One that has moved between two questions is in neither answer.
+        // A keyspace that moved between the requests to two shards is in neither head. Try again
+        // then.
         let mut is_whole = true;
         for known in &before {
             let left_out = partitions_on(router, known.id, without);
@@ -196,6 +200,7 @@ async fn head_of_all(streams: &ShardStreams, without: &[u32], ctx: Ctx) -> Resul
     Err(keep_moving())
 }
 
+/// Asks another shard for the head of its backup.
 async fn head_of(streams: &ShardStreams, shard: u32, ctx: Ctx) -> Result<Head> {
     let mut backup = OfShard::open(streams, shard, true, &Lacking::default(), ctx).await?;
     let mut decoder = Decoder::default();
@@ -217,6 +222,7 @@ fn keep_moving() -> Error {
 /// The backup of one shard.
 enum OfShard {
     Own(RunningBackup),
+    /// The number of another shard, and its stream.
     Other(u32, Box<RemoteStream<pb::BackupResponse>>),
 }
 
@@ -247,12 +253,14 @@ impl OfShard {
 
 /// The backup of all shards.
 struct AllShards {
+    /// Merges the shards' backups into one, and tracks what is still missing.
     joining: Joining,
+    /// The backup that is being read.
     present: Option<OfShard>,
     /// The shards whose turn has not come.
     later: VecDeque<u32>,
     without: Vec<u32>,
-    /// How many partitions were missing at the last look, and since when.
+    /// How many partitions were missing at the last check, and since when that number is unchanged.
     stalled: Option<(usize, Instant)>,
     ctx: Ctx,
 }
@@ -312,8 +320,8 @@ impl AllShards {
         }
     }
 
-    /// The next shard, and what to ask of it. After all shards, those come again to which a missing
-    /// keyspace or partition has moved.
+    /// The next shard to read, and what to ask of it. After each shard has had its turn, this is
+    /// the present owner of a missing keyspace or partition. `None` if nothing is missing.
     async fn next_shard(&mut self, streams: &ShardStreams) -> Result<Option<(u32, Lacking)>> {
         if let Some(shard) = self.later.pop_front() {
             return Ok(Some((shard, self.joining.lacking())));
@@ -350,7 +358,8 @@ impl AllShards {
         Ok(next.map(|shard| (shard, self.joining.lacking_of(&names))))
     }
 
-    /// Pauses if the last look has found nothing, as for a partition that is frozen.
+    /// Pauses if the number of `missing` partitions is unchanged, for example because one is
+    /// frozen. Fails once that has lasted for the request's timeout.
     async fn wait_if_stalled(&mut self, missing: usize) -> Result<()> {
         match self.stalled.filter(|(before, _)| *before == missing) {
             Some((_, since)) if since.elapsed() >= self.ctx.timeout => return Err(keep_moving()),

@@ -26,7 +26,7 @@ use crate::{
     time::UnixMillis,
 };
 
-/// How often pieces may break while the scan returns no key.
+/// The most failures of pieces between two returned keys.
 const MOST_BREAKS: usize = 8;
 
 /// The scan of this node's own shard, with entries as the other shards send them.
@@ -59,22 +59,26 @@ pub(crate) struct MergedScan<L> {
     /// How many more keys to return; `None` for all.
     left: Option<u64>,
     pieces: Vec<ShardScan<L>>,
+    /// One scan permit for every two pieces.
     permits: Vec<Permit>,
     /// The highest revision of a piece, with its clock.
     latest: (u64, UnixMillis),
-    /// Whether the last entry continues in the next one.
+    /// Whether the last returned key has more elements. A piece cannot be opened again within a
+    /// key.
     is_within_key: bool,
+    /// The failures of pieces since the last returned key.
     breaks: usize,
 }
 
-/// The keys of some partitions.
+/// A piece: the scan of some partitions on one shard.
 struct ShardScan<L> {
     partitions: PartitionSet,
+    /// The revision and the clock of its view.
     point: (u64, UnixMillis),
     source: Source<L>,
     /// Read, but not returned yet.
     entries: VecDeque<pb::Entry>,
-    /// Whether those are the last ones.
+    /// Whether `entries` are the last ones of the piece.
     is_done: bool,
 }
 
@@ -140,7 +144,7 @@ impl<L: LocalScan> MergedScan<L> {
         self.latest
     }
 
-    /// Opens pieces until they have these partitions.
+    /// Opens pieces until they cover the `lacking` partitions. Retries while partitions move.
     async fn open(&mut self, mut lacking: PartitionSet) -> Result<()> {
         let (streams, begun) = (Arc::clone(&self.streams), Instant::now());
         let router = streams.router()?;
@@ -153,8 +157,8 @@ impl<L: LocalScan> MergedScan<L> {
                 return Err(Rejection::NoKeyspace.into());
             }
             if router.partition_map(self.keyspace).is_none() {
-                // Another node has made the token, and has heard of the spread before this one.
-                // One shard that answers is enough.
+                // The page token comes from a node that learned of the spread before this one. One
+                // shard that answers is enough.
                 drop(router.learn_from_all(ctx).await);
             }
             let map = router.partition_map(self.keyspace).ok_or(Rejection::OutOfStep)?;
@@ -178,7 +182,7 @@ impl<L: LocalScan> MergedScan<L> {
                         self.latest = self.latest.max(piece.point);
                         self.pieces.push(piece);
                     }
-                    // The caller must not take it for the place of the whole keyspace.
+                    // Retry. The caller would take this for a redirect of the whole keyspace.
                     Err(error) if error.elsewhere().is_some() => {}
                     Err(error) if may_pass(&error) => obstacle = error,
                     Err(error) => return Err(error),
@@ -197,7 +201,7 @@ impl<L: LocalScan> MergedScan<L> {
         }
     }
 
-    /// Reads until each piece has an entry. Those that have ended go.
+    /// Reads until each piece has an entry. Removes the finished pieces, and reopens broken ones.
     async fn fill(&mut self) -> Result<()> {
         while let Some(at) = self.pieces.iter().position(|piece| piece.entries.is_empty()) {
             if self.pieces[at].is_done {
@@ -214,7 +218,7 @@ impl<L: LocalScan> MergedScan<L> {
         Ok(())
     }
 
-    /// The piece with the next entry. All pieces must have one.
+    /// The entries of the piece whose key is next in the scan's order. No piece may be empty.
     fn first(&mut self) -> Option<&mut VecDeque<pb::Entry>> {
         let all = self.pieces.iter_mut().map(|piece| &mut piece.entries);
         match self.request.reverse {
@@ -281,6 +285,7 @@ impl<L: LocalScan> ShardScan<L> {
         } else {
             let opened = streams.open_at(shard, request, Some(wanted.to_string()), ctx).await;
             let mut stream = Box::new(opened.map_err(|status| failure(shard, &status))?);
+            // The first response has no entries. Its page token names the partitions of the piece.
             let first = receive(shard, &mut stream, ctx).await?;
             let partitions = PartitionSet::from_bytes(&first.next_page_token)
                 .filter(|partitions| (*partitions - wanted).is_empty())

@@ -32,18 +32,19 @@ use crate::{
     proto::v1 as pb,
 };
 
-/// The header of such a call, with the number of the shard that is meant.
+/// Marks a forwarded call, and has the number of the shard that it is for.
 pub(crate) const SHARD_HEADER: &str = "larder-for-shard";
 /// The header with the id of the cluster that the caller has admitted as that shard.
 const CLUSTER_HEADER: &str = "larder-for-cluster";
 /// The header that names the partitions which such a call is for.
 pub(crate) const PARTITIONS_HEADER: &str = "larder-partitions";
-/// With less free memory, streams get narrow windows. The wide ones of all scans take half of it.
+/// With less free memory than this, streams get narrow HTTP/2 windows. The wide windows of all
+/// scans together take half of this size.
 const WIDE_MARGIN: u64 = 128 << 20;
 /// The pause before another attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// A request whose stream another shard can make.
+/// A gRPC request with a response stream, which this node can forward to another shard.
 pub(crate) trait Forwarded: Message + Clone + 'static {
     type Answer: Message + Default + Unpin + 'static;
     const PATH: &'static str;
@@ -139,7 +140,8 @@ impl ShardStreams {
         self.frontend.sharded().map_or(vec![0], |router| router.numbers())
     }
 
-    /// Checks that a call with this [`SHARD_HEADER`] is meant for the cluster of this node.
+    /// Checks that a forwarded call is for this node's shard and cluster. `meant` is the value of
+    /// its [`SHARD_HEADER`].
     pub(crate) fn check_addressee(&self, meant: &HeaderValue, headers: &HeaderMap) -> Result<()> {
         let own = self.cluster.shard();
         if *meant != own.to_string() {
@@ -165,7 +167,8 @@ impl ShardStreams {
     ) -> Result<RemoteStream<Q::Answer>, Status> {
         let router =
             self.frontend.sharded().ok_or_else(|| Status::unavailable("the shard is unknown"))?;
-        // Watches are many, and last. A scan is faster with a wide window.
+        // Under a memory limit, watches get narrow windows, because they are many and long-lived. A
+        // scan is faster with a wide window.
         let is_narrow = memory::watermarks().is_some()
             && (Q::PATH == pb::WatchRequest::PATH || !memory::has_room_for(WIDE_MARGIN));
         let nearest =

@@ -65,7 +65,7 @@ use crate::{
     threshold,
 };
 
-/// How long a batch takes more transactions. The others wait for the next batch.
+/// How long a batch starts further transactions. The rest wait for the next batch.
 const LONGEST: Duration = Duration::from_millis(10);
 /// The same during a turn, for which plain writes wait too.
 const LONGEST_TURN: Duration = Duration::from_millis(5);
@@ -79,8 +79,9 @@ threshold! {
 }
 
 /// A queued transaction is refused this long before its deadline, so that the refusal reaches the
-/// client's node in time. But each transaction may wait for [`MIN_WAIT`].
+/// client's node in time.
 const REFUSAL_MARGIN: Duration = Duration::from_millis(500);
+/// The least time that a transaction may wait in the queue, unless its deadline comes sooner.
 const MIN_WAIT: Duration = Duration::from_millis(100);
 
 /// The transaction of a client.
@@ -99,12 +100,13 @@ pub struct QueuedTxn {
 /// Runs a transaction on a copy of its keyspace, perhaps several times.
 pub type RunTxn = Box<dyn FnMut(&mut OptimisticTxn, Share) -> TxnOutcome + Send>;
 
-/// What a transaction has of its batch.
+/// A transaction's share of its batch's time, and the batch's position in the log.
 #[derive(Debug, Clone, Copy)]
 pub struct Share {
     /// After this time, its remaining commands should wait for the next batch.
     pub time: Duration,
-    /// Whether its writes will precede all that this node proposes from now on.
+    /// Whether the batch has a turn, so that its writes precede all that this node proposes from
+    /// now on.
     pub goes_first: bool,
 }
 
@@ -147,8 +149,9 @@ impl Lanes {
         self.waiting[usize::from(one.txn.is_expensive)].push_front(one);
     }
 
-    /// Runs transactions of a term until the batch is full, or its time is over. Also returns
-    /// the bytes of their answers in the log.
+    /// Runs transactions on the copy until the batch is full, its time is over, or its first
+    /// transaction `conflicts` with a batch in flight. Refuses those that were numbered before
+    /// `term`. Returns the transactions that ran, and the bytes of their answers.
     async fn run(
         &mut self,
         optimistic: &mut OptimisticTxn,
@@ -191,7 +194,8 @@ impl Lanes {
                 }
                 Err(()) => next.fall_back(),
             }
-            // Without a result so far, the batch goes on. Newer transactions must get their chance.
+            // The checks above end no batch without results. End it here, so that newer
+            // transactions get their chance.
             if ran.is_empty() && ended - begun >= longest {
                 break;
             }
@@ -207,17 +211,18 @@ impl Lanes {
 /// The transactions that have run, with their answers.
 type Ran = VecDeque<(WaitingTxn, Bytes)>;
 
-/// What proves that the copy of a batch without writes was current.
+/// How a batch without writes proves that its copy was current.
 enum Proof {
     /// A quorum has confirmed it already.
     Quorum,
-    /// It rests on the lease. A quorum must confirm its read set.
+    /// The copy relies on the leader's lease. A quorum must confirm the read set.
     Lease,
-    /// It is the tail at this position. That must be applied, and a quorum must confirm its term.
+    /// The copy is the tail at this position, which must be applied. A quorum must confirm its
+    /// term.
     Tail(Arc<Tail>, LogPosition),
 }
 
-/// Answers the transactions of a batch. None must run again.
+/// Answers the transactions of a batch. Returns an empty queue, because none must run again.
 fn reply(ran: Ran, revision: &Result<u64>) -> VecDeque<WaitingTxn> {
     for (waiting, answer) in ran {
         waiting.answer(revision.clone().map(|revision| TxnResult { revision, answer }));
@@ -225,6 +230,7 @@ fn reply(ran: Ran, revision: &Result<u64>) -> VecDeque<WaitingTxn> {
     VecDeque::new()
 }
 
+/// Drops the answers, and returns the transactions to run again.
 fn again(ran: Ran) -> VecDeque<WaitingTxn> {
     ran.into_iter().map(|(one, _)| one).collect()
 }
@@ -274,6 +280,8 @@ impl Frontend {
     async fn run_queue(self: Arc<Self>, keyspace: KeyspaceName, arrived: Arc<Notify>) {
         let (queues, mut in_flight) = (&self.batch_queues, InFlight::default());
         loop {
+            // In this order: collect a finished batch, wait for a free slot, start the next batch,
+            // stop if idle, or wait. `again` are the transactions that must run again.
             let again = if let Some(again) = in_flight.next().now_or_never().flatten() {
                 again
             } else if in_flight.is_full() {
@@ -315,7 +323,8 @@ impl Frontend {
         Some((self.batch_queues.next(keyspace, is_idle)?, turn))
     }
 
-    /// The keyspace's number, and its copy for a batch. That is the tail of `tail_term`, if any.
+    /// The keyspace's id, its copy for a batch, and how to prove that the copy was current. With
+    /// `tail_term`, the copy is the tail of that term, if one is available.
     async fn copy(
         &self,
         keyspace: &KeyspaceName,
@@ -347,6 +356,7 @@ impl Frontend {
         turn: Option<Turn>,
         in_flight: &mut InFlight,
     ) -> VecDeque<WaitingTxn> {
+        // `None` if all clients are on this node, which then need not lead.
         let term = txns.iter().filter_map(|one| Some(one.txn.number?.term)).max();
         let now = Instant::now();
         // Nothing begins for a client that has gone.
@@ -357,7 +367,8 @@ impl Frontend {
             (term.filter(|_| turn.is_some()), txns.iter().any(|one| one.needs_quorum));
         let (id, view, proof) = match self.copy(keyspace, tail_term, needs_quorum, ctx).await {
             Ok(found) => found,
-            // The client's node finds out the same, and whether the client may know it.
+            // Hand the transactions back. The client's node meets the same rejection, and checks
+            // whether the client may see it.
             Err(Error::Rejected(
                 Rejection::NoKeyspace | Rejection::Elsewhere { .. } | Rejection::Apart { .. },
             )) => {
@@ -375,6 +386,8 @@ impl Frontend {
         let (mut optimistic, mut lanes) = (OptimisticTxn::new(view), Lanes::of(txns));
         let (ran, answered) = lanes.run(&mut optimistic, term, is_tail, conflicts).await;
         self.batch_queues.put_back(keyspace, lanes.waiting.into_iter().flatten().collect());
+        // The batch may have read a key that a batch in flight writes, so it must run again. After
+        // the leader's first conflict, the retry takes a turn. Otherwise wait for those batches.
         if conflicts(&optimistic) {
             drop(optimistic);
             let may_take_turn = term.is_some() && !self.batch_queues.is_contended(keyspace);
@@ -385,6 +398,7 @@ impl Frontend {
             }
             return VecDeque::new();
         }
+        // Whether the next batch may begin while this one is in flight.
         let overlaps = Shortcut::Overlap.is_on()
             && optimistic.is_small()
             && answered < MAX_ALL_LOGGED.get() / 8
@@ -396,7 +410,7 @@ impl Frontend {
             0 => async move { frontend.confirm(&name, optimistic, ran, proof, ctx).await }.boxed(),
             _ => async move { frontend.commit(id, optimistic, ran, term, ctx).await }.boxed(),
         };
-        // This queues the batch's command, which must happen before its turn ends.
+        // The first poll queues the batch's command, which must happen before its turn ends.
         if let Poll::Ready(again) = futures::poll!(&mut finish) {
             return again;
         }

@@ -19,8 +19,8 @@ use crate::{
     service::{TxnResult, request::KeyspaceName},
 };
 
-/// For so long after a conflict, the batches of a keyspace take turns. That prevents conflicts, so
-/// only the next one after this time shows that turns are still needed.
+/// For this long after a conflict, the batches of a keyspace take turns. Turns prevent conflicts,
+/// so only a conflict after this time shows that they are still needed.
 const CONTENDED: Duration = Duration::from_secs(10);
 
 /// The transactions that wait for a batch. A keyspace has an entry only while its worker runs.
@@ -37,17 +37,19 @@ struct Queue {
     arrived: Arc<Notify>,
 }
 
+/// A queued transaction, with the channel to its caller.
 pub(super) struct WaitingTxn {
     pub(super) txn: QueuedTxn,
-    /// When it must have begun, and when its caller gives up.
+    /// The transaction is refused if it is still queued at this time.
     pub(super) begin_by: Instant,
+    /// When its caller gives up.
     pub(super) deadline: Instant,
     pub(super) reply: oneshot::Sender<Result<TxnResult>>,
-    /// Whether it has failed together with others.
+    /// Whether it needs a batch of its own, because its shared batch was rejected.
     pub(super) goes_alone: bool,
-    /// Whether its state must be frozen without the lease.
+    /// Whether its next copy must come from a linearizable read, not from the leader's lease.
     pub(super) needs_quorum: bool,
-    /// Lasts until it is answered.
+    /// Its trace span, which lasts until it is answered.
     pub(super) step: observe::StepSpans,
 }
 
@@ -58,14 +60,15 @@ impl WaitingTxn {
         drop(self.reply.send(result));
     }
 
+    /// Hands the transaction back to the client's node, unapplied.
     pub(super) fn fall_back(self) {
         self.answer(Ok(TxnResult::FALLBACK));
     }
 }
 
 impl BatchQueues {
-    /// Adds transactions to the queue of a keyspace. For a new queue, returns what reports later
-    /// arrivals to its worker.
+    /// Adds transactions to the queue of a keyspace. If the queue is new, returns the signal for
+    /// later arrivals, and the caller must start a worker.
     pub(super) fn join(
         &self,
         keyspace: &KeyspaceName,
@@ -94,7 +97,8 @@ impl BatchQueues {
         expired.into_iter().for_each(|one| one.answer(Err(Error::ResourceExhausted(why.into()))));
     }
 
-    /// Takes the transactions for the next batch. An idle queue ends if there are none.
+    /// Takes the transactions for the next batch. If there are none and no batch is in flight
+    /// (`is_idle`), removes the queue.
     pub(super) fn next(
         &self,
         keyspace: &KeyspaceName,

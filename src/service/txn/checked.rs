@@ -25,16 +25,16 @@ use crate::{
 /// Checks a right to a part of the keyspace.
 type Check<'a> = &'a dyn Fn(&Extent<'_>, Right) -> Result<()>;
 
-/// How many elements a search compares in a step.
+/// The elements that a search of a list compares in one step of the budget.
 const COMPARED: usize = 8;
-/// Unpacking so many bytes of elements counts as a step.
+/// The bytes of packed elements whose unpacking counts as one step of the budget.
 const PACKED_BYTES: usize = 16;
 
 /// A transaction for a caller that may have rights to a part of the keyspace only.
 pub struct CheckedTxn<'a> {
     txn: &'a mut OptimisticTxn,
     check: Check<'a>,
-    /// Set where the slot rule holds.
+    /// The keys that the transaction may use. Set only where keys must share a hash slot.
     reach: Option<&'a Reach>,
     /// The error that has aborted the transaction. Nothing is allowed afterwards.
     aborted: &'a mut Option<Error>,
@@ -53,7 +53,7 @@ impl<'a> CheckedTxn<'a> {
         Self { txn, check, reach: None, aborted, others }
     }
 
-    /// Limits it to these keys if its keyspace has the slot rule.
+    /// Limits the transaction to `reach`, if its keyspace requires keys to share a hash slot.
     #[must_use]
     pub fn within(self, reach: &'a Reach) -> Self {
         let has_slot_rule = self.txn.spread().is_some_and(|(_, has_rule)| has_rule);
@@ -70,7 +70,8 @@ impl<'a> CheckedTxn<'a> {
         self.failed().unwrap_or_else(|| self.aborted.insert(error).clone())
     }
 
-    /// No command can ignore an error that [aborts](Error::aborts).
+    /// Aborts the transaction if `done` is an error that [aborts](Error::aborts), so that no
+    /// command can ignore that error.
     fn judge<T>(&mut self, done: Result<T>) -> Result<T> {
         done.map_err(|error| if error.aborts() { self.abort(error) } else { error })
     }
@@ -129,8 +130,8 @@ impl<'a> CheckedTxn<'a> {
         self.judge(done)
     }
 
-    /// Takes as many bytes of elements as a read may return. Below feature level 6, apply would
-    /// return them too, so its limit holds.
+    /// Pops elements, up to as many bytes as a read may return. Below feature level 6, apply would
+    /// return them too, so the lower limit of apply holds.
     fn take(
         &mut self,
         key: &Bytes,
@@ -152,7 +153,7 @@ impl<'a> CheckedTxn<'a> {
         budget::pick(value_type, cost.unwrap_or_default(), MAX_ATOMIC_READ_BYTES, answer)
     }
 
-    /// An operation has no checkpoints, so its steps count before it runs.
+    /// Estimates an operation's steps. It has no checkpoints, so they count before it runs.
     fn steps_of(&mut self, operation: &Operation) -> usize {
         let mut elements = |key| self.txn.elements(key).ok().flatten();
         let visited = match operation {
@@ -201,8 +202,8 @@ impl<'a> CheckedTxn<'a> {
         txn.attempt(|txn| run(&mut CheckedTxn { txn, check, reach, aborted, others }))
     }
 
-    /// Whether the state was so when the transaction began. It must be asked before its first
-    /// operation.
+    /// Whether a condition, such as that of a `WATCH`, holds. Call this before the transaction's
+    /// first operation.
     ///
     /// # Errors
     /// If the caller may not read the key.
@@ -211,7 +212,7 @@ impl<'a> CheckedTxn<'a> {
         Ok(self.txn.holds(compare))
     }
 
-    /// What the operations found, as conditions that hold until a key changes.
+    /// The read set, as conditions that hold until a key changes.
     pub fn read(&self) -> impl Iterator<Item = Compare> {
         self.txn.read()
     }
@@ -241,8 +242,8 @@ impl<'a> CheckedTxn<'a> {
         view.expired().try_fold(view.keys(), |keys, _| budget::step(1).map(|()| keys - 1))
     }
 
+    /// Precedes every use of keys: checks the budget, the permission, and the hash slot.
     fn allow(&mut self, part: &Extent<'_>, right: Right) -> Result<()> {
-        // Every use of a key.
         budget::check()?;
         if self.aborted.is_none() {
             self.judge((self.check)(part, right))?;
@@ -250,6 +251,7 @@ impl<'a> CheckedTxn<'a> {
         self.allow_slots(part)
     }
 
+    /// Fails if the transaction was aborted, or if the keys are outside its reach.
     fn allow_slots(&mut self, part: &Extent<'_>) -> Result<()> {
         match (&self.aborted, self.reach) {
             (Some(error), _) => Err(error.clone()),

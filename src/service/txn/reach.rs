@@ -1,4 +1,7 @@
 //! [`Reach`]: the keys that a transaction may use if its keyspace is spread.
+//!
+//! The *slot rule* requires all keys of an atomic request to have one hash slot, as in Redis
+//! Cluster.
 
 use bytes::Bytes;
 
@@ -12,7 +15,7 @@ use crate::{
 pub enum Reach {
     /// Those in the slot of this key. A range needs a prefix with a hash tag of that slot.
     SlotOf(Bytes),
-    /// None. It runs on the shard of partition 0.
+    /// No keys. The transaction runs on the shard of partition 0.
     NoKeys,
     /// All of these partitions, which one shard must serve.
     Partitions(PartitionSet),

@@ -1,7 +1,11 @@
-//! Solo transactions: each runs on its own copy of the keyspace, on the client's node.
+//! Solo transactions: each runs on its own copy of the keyspace, outside any batch.
 //!
-//! This is the fallback for long work, which would delay a whole [batch](super::batch), and the way
-//! of transactions that only read.
+//! This is the route for long work, which would delay a whole [batch](super::batch), and for
+//! transactions that only read. They run on a node of the keyspace's shard: the client's node, or
+//! the node whose proxy session serves a client of another shard.
+//!
+//! A transaction runs on a frozen copy, and proposes its writes with its read set as the condition.
+//! After a conflict, it waits in a retry queue and runs again.
 
 use std::time::Duration;
 
@@ -33,13 +37,13 @@ use crate::{
 pub struct ForwardedTxn<'a, T> {
     /// The number.
     pub caller: WriteNumber,
-    /// The answer for a result. It is not empty.
+    /// Encodes the transaction's result as its answer, which is not empty.
     pub answer: &'a (dyn Fn(&T) -> Bytes + Sync),
 }
 
 /// The result of one run of a transaction.
 enum CommitResult<T> {
-    /// With the revision.
+    /// The revision after the writes, or 0 without any, and what the transaction returned.
     Committed(u64, T),
     /// Another client writes a key of this read set.
     Conflict(Vec<Compare>),
@@ -140,7 +144,7 @@ impl Frontend {
         Ok(work.enter(|| optimistic.into_txn().is_none()).then_some(done))
     }
 
-    /// What the keys have now, as conditions that hold until a key is written.
+    /// The present state of the keys, as conditions that hold until a key is written.
     ///
     /// # Errors
     /// As [`Frontend::read`], and if the caller may not read a key.
@@ -180,8 +184,8 @@ impl Frontend {
         Ok((optimistic, done))
     }
 
-    /// A role without any permission in the keyspace must not keep the node busy. For other
-    /// keyspaces, the lookup of the name refuses it.
+    /// Refuses a role without any permission in "default", so that it cannot keep the node busy.
+    /// For other keyspaces, the lookup of the name does that.
     async fn admit_solo(&self, keyspace: &KeyspaceName, ctx: Ctx) -> Result<()> {
         if keyspace.other().is_none() {
             self.cache.keyspace(DEFAULT_KEYSPACE_NAME, ctx).await?;
@@ -228,10 +232,10 @@ impl Frontend {
                 break (optimistic, done);
             }
         };
-        // Only the time that this attempt has earned is new.
+        // Scripts can extend the deadline. Add only the extension from this attempt.
         let ctx = Ctx { timeout: ctx.timeout + (work.extend(ctx).timeout - before), ..ctx };
-        // This frees the copies of what the transaction has written. Without writes, the result
-        // stands even if the deadline has passed.
+        // `into_txn` frees the copies of the written values. Without writes, the result stands even
+        // if the deadline has passed.
         let digest = optimistic.digest();
         let txn = work.enter(|| {
             let txn = if is_head { optimistic.into_retried_txn() } else { optimistic.into_txn() };
@@ -239,6 +243,7 @@ impl Frontend {
         });
         let Some(txn) = txn.transpose()? else { return Ok(CommitResult::Committed(0, done)) };
         if ctx.remaining(begun).timeout.is_zero() {
+            // A retry has lost its time to conflicts. A first attempt has taken too long itself.
             let conflict = is_head.then_some(CommitResult::Conflict(txn.compares));
             return conflict.ok_or_else(|| too_long(ctx.timeout));
         }
@@ -247,7 +252,8 @@ impl Frontend {
         }
         let found = txn.compares.clone();
         let operation = Operation::Txn(txn);
-        // A short command may write much. The node of another shard would not wait for that.
+        // A short command may write much, so a large write gets more time, unless a node of another
+        // shard is the caller: that node would not wait longer.
         let waits = !work.is_for_caller() && operation.payload_bytes() > MAX_BATCH_BYTES;
         let more = if waits { transfer_time(operation.payload_bytes()) } else { Duration::ZERO };
         let ctx = Ctx { timeout: ctx.timeout + more, ..ctx };
@@ -266,8 +272,8 @@ impl Frontend {
         Ok(CommitResult::Committed(revision, done))
     }
 
-    /// Runs a transaction on a copy, and checks the rights of its caller. A failed transaction may
-    /// have ignored the reason.
+    /// Runs a transaction on a copy, and checks its caller's permissions. An error that aborts the
+    /// transaction is returned even if `transaction` has ignored it.
     fn run_on_copy<T>(
         &self,
         id: u32,
@@ -286,7 +292,7 @@ impl Frontend {
         aborted.map_or(done, Err)
     }
 
-    /// Whether the keys still have what a transaction has found there.
+    /// Whether a read set still holds, by a linearizable read.
     pub(crate) async fn is_present(
         &self,
         keyspace: &KeyspaceName,
@@ -311,6 +317,7 @@ impl Frontend {
         }))
     }
 
+    /// A frozen copy with the partitions that `reach` needs, and the keyspace's id.
     async fn frozen_within(
         &self,
         keyspace: &KeyspaceName,
@@ -319,12 +326,13 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<(u32, View)> {
         let (id, view) = self.frozen(keyspace, Some(reach.partitions()), consistency, ctx).await?;
-        // A gathered keyspace shows all its keys, and the caller may ask for the others again.
+        // The view of a gathered keyspace has all partitions. Hide the others, which the caller may
+        // read in another request.
         Ok((id, if let Reach::Partitions(only) = reach { view.within(*only) } else { view }))
     }
 
-    /// A frozen copy of a keyspace at the present time, with its number. Where the slot rule holds,
-    /// it has these partitions, or else all that this shard serves.
+    /// The keyspace's id, and a frozen copy whose TTLs count from now. If keys must share a hash
+    /// slot, the copy has only `partitions`; with `None`, all that this shard serves.
     pub(crate) async fn frozen(
         &self,
         keyspace: &KeyspaceName,
@@ -335,7 +343,7 @@ impl Frontend {
         let query = |keyspace| FreezePartitions { keyspace, partitions };
         let (id, answer) = self.read_typed(keyspace, query, consistency, ctx).await?;
         let view = answer.found;
-        // Its clock stands still while nothing is written, and times to live count from now.
+        // The view's clock stands still while nothing is written, but TTLs must count from now.
         let now = self.ttl_clock(view.clock());
         if planted::has(Bug::TwoClocks) {
             return Ok((id, view.at(now)));

@@ -1,4 +1,4 @@
-//! The keys of a client.
+//! A client's credentials (`ClientKeys`), and the TLS settings and the token that follow from them.
 
 use std::{
     fmt,
@@ -18,15 +18,15 @@ use crate::{
 
 type Result<T, E = ClientError> = std::result::Result<T, E>;
 
-/// The keys of a client.
+/// A client's credentials: a directory of certificates and tokens, or only a token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientKeys(Source);
 
 #[derive(Clone, PartialEq, Eq)]
 enum Source {
-    /// A directory with `ca.crt`, and `token` or `admin-token`. Without a token, the client shows
-    /// the certificate in `tls.crt`. The directory is read again for each connection, so the files
-    /// may be replaced at any time.
+    /// A directory with `ca.crt`, and `token` or `admin-token`. Without a token, the client
+    /// authenticates with `tls.crt`. The directory is read again for each connection, so the files
+    /// may be replaced at any time. `name` must be in each node's certificate.
     Dir { dir: PathBuf, name: ServerName<'static> },
     /// Only a token, for connections within this machine.
     Token(String),
@@ -36,7 +36,7 @@ impl ClientKeys {
     /// A name in every certificate that `larder init-keys` makes.
     pub const DEFAULT_NAME: &'static str = "larder";
 
-    /// The keys in `dir`, for nodes whose certificate is for `name`.
+    /// The credentials in `dir`, for nodes whose certificate is for `name`.
     ///
     /// # Errors
     /// `Invalid` if `name` is no DNS name, or a file is unreadable.
@@ -49,9 +49,9 @@ impl ClientKeys {
         Ok(keys)
     }
 
-    /// Only a token: the first one in the text, which may be the content of the file `token`. It
-    /// is only shown on this machine, because without `ca.crt` nothing proves who gets it:
-    /// `kubectl port-forward`, for example, ends here.
+    /// Only a token: the first one in the text, which may be the content of the file `token`.
+    /// Without `ca.crt` the client cannot verify a node, so it sends the token only to loopback
+    /// addresses, such as that of `kubectl port-forward`.
     ///
     /// # Errors
     /// `Invalid` if the token is too short, or HTTP does not allow it.
@@ -99,7 +99,7 @@ impl ClientKeys {
         Ok(DialTls::new(move || Ok(tls.clone())).or_plaintext(or_plaintext))
     }
 
-    /// The token to show: the one for everything if there is one.
+    /// The token to authenticate with: the first of `admin-token`, or else the first of `token`.
     ///
     /// # Errors
     /// `Invalid` if a token cannot be read.

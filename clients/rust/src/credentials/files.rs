@@ -1,4 +1,5 @@
-//! Reads a directory of keys.
+//! Reads a credentials directory: CA certificates, a TLS certificate with its private key, and
+//! tokens. Clients and nodes both use it.
 
 use std::{
     fmt, fs, io,
@@ -19,11 +20,11 @@ type Result<T, E = ClientError> = std::result::Result<T, E>;
 pub const CA: &str = "ca.crt";
 /// The certificate of the nodes.
 pub const CERTIFICATE: &str = "tls.crt";
-/// The key of the certificate.
+/// The private key of the certificate.
 pub const KEY: &str = "tls.key";
-/// The tokens for all data.
+/// The tokens that give access to all data.
 pub const TOKEN: &str = "token";
-/// The tokens for everything.
+/// The tokens that also permit administration.
 pub const ADMIN_TOKEN: &str = "admin-token";
 /// The first token of [`TOKEN`] without a newline, for an environment variable.
 pub const PASSWORD: &str = "password";
@@ -31,7 +32,7 @@ pub const PASSWORD: &str = "password";
 /// What begins a comment in a file of tokens. No token that Larder generates begins like this.
 const COMMENT_MARKS: [&str; 3] = ["#", ";", "//"];
 
-/// Both forms of an encrypted key contain this.
+/// Both PEM forms of an encrypted private key contain this word.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
 
 /// A shorter token could be guessed.
@@ -52,7 +53,7 @@ impl Clone for Identity {
     }
 }
 
-/// Checks a token.
+/// Checks that a token is long enough, and is valid in an HTTP header.
 pub fn check_token(token: &str) -> Result<(), &'static str> {
     if token.len() < MIN_TOKEN_BYTES {
         return Err("a token is shorter than 16 characters");
@@ -81,7 +82,7 @@ fn without_trailing_comment(line: &str) -> &str {
     }
 }
 
-/// A directory of keys.
+/// A credentials directory.
 pub struct Dir<'a>(pub &'a Path);
 
 impl Dir<'_> {
@@ -151,6 +152,7 @@ impl Dir<'_> {
         }
     }
 
+    /// The content of a PEM file, which must exist. UTF-16 is converted to UTF-8.
     fn read(&self, name: &str) -> Result<Vec<u8>> {
         // Comments between the certificates may have any encoding.
         let text = fs::read(self.0.join(name)).and_then(|text| Encoding::of(&text).to_utf8(text));

@@ -1,4 +1,4 @@
-//! TLS settings made from keys.
+//! Builds rustls settings from credentials.
 //!
 //! No session is resumed, because a resumed one skips the check of the certificate.
 
@@ -31,7 +31,8 @@ pub fn roots(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStor
     Ok(Arc::new(store))
 }
 
-/// For connections of clients, which expect `name` in the certificate of every node.
+/// A client's TLS settings. Every node's certificate must have `name`. With an `identity`, the
+/// client authenticates by its own certificate (mTLS).
 pub(super) fn to_nodes(
     authorities: &[CertificateDer<'static>],
     identity: Option<Identity>,

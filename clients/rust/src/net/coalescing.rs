@@ -1,4 +1,4 @@
-//! Writes in as few calls as possible.
+//! Buffers short writes to a socket, to save system calls.
 
 use std::{
     io::{self, IoSlice},
@@ -8,19 +8,20 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The most bytes that wait for those after them.
+/// The most bytes in the buffer.
 const MAX_WAITING_BYTES: usize = 4 * 1024;
 
-/// A stream that gathers short writes until it is flushed, or until a long one follows.
+/// A stream that buffers short writes until it is flushed, or until a long write follows.
 ///
-/// The library h2 asks whether a stream can write several buffers at once. If so, it writes each
-/// message of 256 bytes and more on its own, with a system call, instead of one for all that are
-/// ready. Here the answer is no, and a long message still needs one call.
+/// If a stream supports vectored writes, h2 makes one system call for each message of 256 bytes or
+/// more, instead of one for all ready messages. So this stream does not announce that support. It
+/// still sends its buffer and a long write in one vectored call.
 #[derive(Debug)]
 pub struct CoalescingWriter<S> {
     stream: S,
+    /// The buffered bytes.
     waiting: Vec<u8>,
-    /// How much of that is written already.
+    /// How many bytes of `waiting` are written already.
     written: usize,
 }
 
@@ -32,7 +33,8 @@ impl<S> CoalescingWriter<S> {
 }
 
 impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
-    /// Writes all that waits, and as much of `data` as the stream takes. Returns how much that was.
+    /// Writes the whole buffer, and then a part or all of `data`. Returns the written bytes of
+    /// `data`.
     fn poll_write_all(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         while !self.waiting.is_empty() {
             let waiting = &self.waiting[self.written..];

@@ -1,4 +1,8 @@
-//! Opens the connections for tonic's channels.
+//! Opens the TCP and TLS connections for tonic's channels.
+//!
+//! A connector resolves the node's name for each connection. DNS may be stale, so it can also try
+//! the IP address at which the node was *last seen*: after the name has failed, or in a *race* with
+//! the name.
 
 use std::{
     fmt,
@@ -26,9 +30,9 @@ use super::{
 
 /// The timeout for connecting to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// In a race, the address where a node was seen is tried so much later than its name.
+/// In a race, the last seen address is tried this long after the name.
 const HEAD_START: Duration = Duration::from_millis(20);
-/// The timeout for agreeing on TLS.
+/// The timeout of the TLS handshake.
 const TLS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most addresses of one name that are tried. A node has one or two.
 const MAX_ADDRESSES: usize = 8;
@@ -66,11 +70,12 @@ type Whereto = dyn Fn() -> Result<String, String> + Send + Sync;
 /// Returns the IP address where the node was last seen, if any.
 type Seen = dyn Fn() -> Option<IpAddr> + Send + Sync;
 
-/// Decides whether that address may overtake the name. A wrong one must not always win against a
-/// name that is merely slow.
+/// Decides whether the last seen address may race with the name. A wrong address must not always
+/// win against a name that is merely slow.
 struct Race {
+    /// Whether the last seen address may lead to another node. It then does not race.
     is_doubted: Box<dyn Fn() -> bool + Send + Sync>,
-    /// The address that has won the last dial. It sits out the next one.
+    /// The address that has won the last race. It is excluded from the next one.
     winner: Mutex<Option<IpAddr>>,
 }
 
@@ -114,7 +119,7 @@ impl Connector {
         Self { seen: Some(Arc::new(seen)), ..self }
     }
 
-    /// Tries that address while the name is still being tried, unless it `is_doubted`. Nothing
+    /// Lets the last seen address race with the name, unless the address `is_doubted`. Nothing
     /// answers at the old address of a pod, so the name fails only after its timeout.
     #[must_use]
     pub fn racing_unless(self, is_doubted: impl Fn() -> bool + Send + Sync + 'static) -> Self {
@@ -185,6 +190,7 @@ impl Connector {
         self.seen.as_ref()?().map(|ip| SocketAddr::new(ip, port))
     }
 
+    /// Connects to the last seen address after `HEAD_START`. `None` if it may not race, or fails.
     async fn overtake(&self, port: u16) -> Option<TcpStream> {
         let race = self.race.as_ref().filter(|race| !(race.is_doubted)())?;
         sleep(HEAD_START).await;

@@ -134,6 +134,8 @@ async fn ask<T>(
         let next = attempts.next();
         let delay = if next.is_some() { HEDGE_AFTER } else { *patience };
         asked.extend(next.map(|at| timeout(*patience, exchange(*at, name, kind, *over_tcp))));
+        // The layers of the result: the hedging delay, whether any query is still in flight, the
+        // server's timeout, and the I/O.
         match timeout(delay, asked.next()).await {
             Ok(Some(Ok(Ok(message)))) => match read(&message) {
                 Err(Failure::Failed(why)) => failure = Failure::Failed(why),
@@ -211,6 +213,7 @@ fn answers(message: &[u8], query: &[u8]) -> bool {
         .is_some_and(|question| question.eq_ignore_ascii_case(&query[HEADER_BYTES..]))
 }
 
+/// The addresses in a server's response.
 fn read(message: &[u8]) -> Result<Vec<IpAddr>, Failure> {
     match header_buffer::rcode_unchecked(message) {
         RCODE::NoError => {}

@@ -29,8 +29,8 @@ const EXISTS_TIMEOUT: Duration = Duration::from_millis(300);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Type numbers that no DNS record uses. IANA assigns them last.
 const UNASSIGNED_TYPES: Range<u16> = 40_000..65_000;
-/// The timeout of a whole lookup, whatever the timeout in resolv.conf. It is shorter than that of a
-/// Hello call, so the caller learns the reason.
+/// The timeout of a whole lookup, whatever the timeout in resolv.conf. It is shorter than that of
+/// the handshake between nodes (Hello), so the caller learns why the lookup failed.
 const RESOLVE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Resolves names like the C library: `/etc/hosts`, then the name servers and search list of
@@ -113,7 +113,7 @@ impl SystemResolver {
     }
 }
 
-/// Whether the C library treats such a file as an empty one.
+/// Whether the C library treats a resolv.conf that fails with this error as empty.
 fn is_lasting(error: io::ErrorKind) -> bool {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
     matches!(error, NotFound | PermissionDenied | IsADirectory | NotADirectory)
@@ -168,6 +168,7 @@ impl Settings {
         Err(failure)
     }
 
+    /// The fully qualified names to try for `host`, in order, by the search list and `ndots`.
     fn full_names(&self, host: &str) -> Vec<String> {
         if host.ends_with('.') {
             return vec![host.to_owned()];

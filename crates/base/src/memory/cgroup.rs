@@ -1,5 +1,5 @@
-//! What the control group counts besides this process: sockets, the kernel's tables, files in RAM,
-//! and other processes.
+//! The *foreign* memory: what the cgroup counts besides this process's own pages. That is socket
+//! queues, kernel tables, files in RAM, and other processes.
 
 use std::{fs, path::PathBuf};
 
@@ -21,17 +21,20 @@ pub struct Cgroup {
     pub path: PathBuf,
 }
 
-/// What a group has besides the anonymous memory of this process, in bytes.
+/// What a cgroup counts besides the anonymous memory of this process, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Foreign {
+    /// Memory that the kernel cannot reclaim, without the socket queues.
     others: u64,
+    /// The socket queues; 0 in cgroup v1.
     sockets: u64,
-    /// By how much the group's limit exceeds that of the process.
+    /// By how much the cgroup's limit exceeds that of the process. Foreign memory fills this first.
     slack: u64,
 }
 
 impl Cgroup {
-    /// Reads the group's statistics, for a process with this limit and so much anonymous memory.
+    /// Reads `memory.stat`. `limit` is the memory limit of this process, and `own` its anonymous
+    /// memory.
     pub(super) fn foreign(&self, limit: u64, own: u64) -> Foreign {
         let stat = fs::read_to_string(self.path.join("memory.stat")).unwrap_or_default();
         Foreign::of(&stat, own, self.limit.saturating_sub(limit))
@@ -49,7 +52,8 @@ impl Foreign {
         Self { others: all.saturating_sub(own), sockets: sum(&[SOCKETS]), slack }
     }
 
-    /// What counts towards the limit of the process, which has estimated its own sockets.
+    /// The foreign bytes that count towards the limit of the process. Sockets count once: by the
+    /// process's estimate `own_sockets` or by the cgroup's figure, whichever gives the higher sum.
     pub(super) fn bytes(self, own_sockets: u64) -> u64 {
         let Self { others, sockets, slack } = self;
         (own_sockets + others.saturating_sub(slack)).max((others + sockets).saturating_sub(slack))

@@ -1,4 +1,7 @@
 //! Measures the memory of this process.
+//!
+//! It combines three sources, and caches each reading briefly: the kernel's `/proc/self/statm`,
+//! jemalloc's statistics, and the cgroup's `memory.stat`.
 
 use std::{
     fs::File,
@@ -13,11 +16,11 @@ use tokio::time::Instant;
 
 use super::cgroup::{Cgroup, Foreign};
 
-/// For how long a reading is used again. That of the kernel takes some microseconds, and that of
-/// the allocator some tens.
+/// For how long a reading of `statm` is cached. It takes some microseconds.
 const KERNEL_AGE: Duration = Duration::from_millis(1);
+/// For how long jemalloc's statistics are cached. Reading them takes some tens of microseconds.
 const HEAP_AGE: Duration = Duration::from_millis(4);
-/// The same for the control group. The kernel adds up its figures over all CPUs.
+/// For how long the cgroup's figures are cached. The kernel adds them up over all CPUs.
 const GROUP_AGE: Duration = Duration::from_millis(200);
 
 /// The memory of a process, in bytes.
@@ -35,13 +38,14 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The resident memory that new allocations cannot have. The allocator's own count would be too
-    /// high, because some large allocations are never touched.
+    /// The resident memory that new allocations cannot reuse. The allocator's own count would be
+    /// too high, because some large allocations are never touched.
     pub fn used(&self) -> u64 {
         self.resident.saturating_sub(self.gaps + self.spare)
     }
 }
 
+/// A cached reading, and when it was taken.
 #[derive(Debug, Default)]
 struct Recent<T>(Mutex<Option<(Instant, T)>>);
 
@@ -53,9 +57,10 @@ impl<T: Copy> Recent<T> {
     }
 }
 
+/// The sources of measurements, and their cached readings.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
-    /// `None` on a system without it.
+    /// `/proc/self/statm`; `None` on a system without that file.
     statm: Option<File>,
     /// The resident bytes, and those of them that belong to files.
     kernel: Recent<Option<[u64; 2]>>,
@@ -63,7 +68,7 @@ pub(super) struct Meter {
     /// The control group, and the limit of this process.
     group: Option<(Cgroup, u64)>,
     foreign: Recent<Foreign>,
-    /// Memory in the kernel, which the cgroup counts too.
+    /// This process's estimate of its socket queues: the sum of all `SocketCharge`s.
     pub(super) socket_bytes: AtomicU64,
 }
 
@@ -87,7 +92,9 @@ impl Meter {
         Usage { resident, program: code + heap.program, ..heap }
     }
 
-    /// The second and the third number of the file, which count pages: see proc_pid_statm(5).
+    /// The resident bytes, with sockets and the cgroup's other memory, and the resident bytes that
+    /// belong to files. They come from the second and third number of `statm`: see
+    /// proc_pid_statm(5).
     fn kernel(&self) -> Option<[u64; 2]> {
         self.kernel.get(KERNEL_AGE, || {
             let mut text = [0; 128];
@@ -102,6 +109,7 @@ impl Meter {
         })
     }
 
+    /// The usage by jemalloc's statistics alone.
     fn heap(&self) -> Usage {
         self.heap.get(HEAP_AGE, || {
             // The allocator updates its statistics only on request.

@@ -1,4 +1,7 @@
 //! What operations on keys have in common: reading, writing and removing the record of a key.
+//!
+//! The writes also update the state hash, the meter and the history of watches. Setting or deleting
+//! a key ends its fill lease, so that a client that is loading the key cannot overwrite the change.
 
 use std::borrow::Cow;
 
@@ -17,7 +20,8 @@ use crate::{
 const MAX_NUMBER_BYTES: usize = "-9223372036854775808".len();
 
 impl Change<'_> {
-    /// The key's record. Removes the key if it has expired.
+    /// The key's record. Removes the key if it has expired, except in the second run of an
+    /// optimistic transaction, during which no deadline passes.
     pub(crate) fn current(&mut self, key: &[u8]) -> Option<Record> {
         let record = self.keyspace.get(key)?.clone();
         if is_live(&record, self.clock) || self.pass == Pass::Second {
@@ -27,7 +31,8 @@ impl Change<'_> {
         None
     }
 
-    /// Checks a value that an operation returns. A session has no room to keep a large one.
+    /// Checks that an operation may return this value: it is a string, and not too large. A write
+    /// in a session has a low `answer_limit`, because the session stores its outcome.
     pub(crate) fn check_returned(&self, found: Option<&Record>) -> Result<(), Rejection> {
         check_type(ValueType::String, found)?;
         let is_large = found.is_some_and(|found| found.value().len() > MAX_VALUE_BYTES);
@@ -37,6 +42,7 @@ impl Change<'_> {
         Ok(())
     }
 
+    /// The deadline for a TTL of `ms` milliseconds.
     pub(crate) fn after(&self, ms: u64) -> UnixMillis {
         let ms = if planted::has(Bug::LateExpiry) { ms.saturating_add(500) } else { ms };
         UnixMillis(self.ttl_clock.0.saturating_add_unsigned(ms))
@@ -46,7 +52,8 @@ impl Change<'_> {
         deadline.is_some_and(|deadline| deadline <= self.passed_until())
     }
 
-    /// A write removes what it gives a deadline up to this time.
+    /// New deadlines up to this time count as passed, so the write removes the key or field. An
+    /// optimistic transaction has replaced its passed deadlines by `PASSED` beforehand.
     pub(crate) fn passed_until(&self) -> UnixMillis {
         if self.pass == Pass::Only { self.ttl_clock } else { PASSED }
     }
@@ -63,6 +70,7 @@ impl Change<'_> {
         *self.revision
     }
 
+    /// Sets a key whose record is `current`, and evicts for it if necessary. Returns the revision.
     pub(crate) fn put(
         &mut self,
         key: &[u8],
@@ -82,7 +90,8 @@ impl Change<'_> {
         Ok(revision)
     }
 
-    /// Gives a key the value, the deadline and the tree of another one. There must be room.
+    /// Gives `key` the value, the deadline and the tree of `source`, as `COPY` and `RENAME` do. The
+    /// caller must have made room.
     pub(crate) fn share(&mut self, key: &[u8], source: &Record, tree: Option<Elements>) {
         self.claims.end_fill(self.id, key);
         let (revision, deadline) = (self.revise(), source.deadline().map(UnixMillis));
@@ -106,6 +115,8 @@ impl Change<'_> {
         self.note(Cause::Touched, Some(current.clone()), Some(after));
     }
 
+    /// Stores a value at `revision`, and updates the meter and the history. The caller makes room,
+    /// takes the revision and updates the state hash.
     pub(crate) fn replace(
         &mut self,
         key: &[u8],
@@ -120,6 +131,8 @@ impl Change<'_> {
     }
 }
 
+/// Fails with `WrongType` if the key exists with another type. Both forms of a hash count as
+/// `Hash`.
 pub(crate) fn check_type(expected: ValueType, current: Option<&Record>) -> Result<(), Rejection> {
     match current {
         Some(record) if record.value_type().seen() != expected => Err(Rejection::WrongType),

@@ -1,4 +1,7 @@
-//! What operations on elements have in common: reading and writing the elements of a key.
+//! What operations on collections have in common: reading and writing the elements of a key.
+//!
+//! A small collection is *packed* into the key's record, and a large one is a *tree* beside it. Its
+//! `Summary` has the count, the size and the hash of the elements.
 
 use bytes::Bytes;
 
@@ -9,8 +12,8 @@ use crate::{
 };
 
 impl Change<'_> {
-    /// Removes fields whose time has come from the hash that has the first of them. Returns how
-    /// many, and at most `most` unless all fields go.
+    /// Removes up to `most` expired fields from the hash with the earliest expired field, and
+    /// returns their number. If all its fields have expired, removes the key and returns 1.
     pub(crate) fn expire_fields(&mut self, most: usize) -> usize {
         let due = self.keyspace.first_due_field(self.clock);
         let hash = due.and_then(|due| self.keyspace.get(due.key())).cloned();
@@ -35,7 +38,7 @@ impl Change<'_> {
         count
     }
 
-    /// Counted bytes of an entry, with its elements; 0 for none.
+    /// Counted bytes of a key, with its elements; 0 for a missing key.
     pub(crate) fn bytes_of(&self, record: Option<&Record>) -> u64 {
         record.map_or(0, |record| self.keyspace.bytes_of(record))
     }
@@ -52,6 +55,7 @@ impl Change<'_> {
         self.make_room_to_grow(needed.saturating_sub(gone), gone, current)
     }
 
+    /// Reads elements of a collection, inside a transaction.
     pub(crate) fn query(
         &mut self,
         key: &Bytes,
@@ -78,13 +82,14 @@ impl Change<'_> {
         deadline: Option<UnixMillis>,
         current: Option<&Record>,
     ) -> Result<u64, Rejection> {
-        // Such a value is refused before it enters the log.
+        // A malformed value is refused before it enters the log.
         let elements = Elements::unpack(value, self.ttl_clock).map_err(|_| Rejection::WrongType)?;
         self.make_room_for(key, &elements, current)?;
         self.meter.count_value(key, value.len());
         Ok(self.write_elements(key, elements, deadline))
     }
 
+    /// Stores a collection under a key, and returns the revision. The caller must have made room.
     pub(crate) fn write_elements(
         &mut self,
         key: &[u8],
@@ -104,16 +109,17 @@ impl Change<'_> {
         revision
     }
 
-    /// Counts the elements that an edit brings. [`Self::write_elements`] counts a collection that
-    /// is not a tree yet.
+    /// Meters the bytes that an edit adds to a tree. [`Self::write_elements`] meters a collection
+    /// that is not a tree yet.
     pub(crate) fn count_elements(&mut self, current: Option<&Record>, bytes: usize) {
         if current.is_some_and(Record::has_tree) {
             self.meter.count_elements(bytes);
         }
     }
 
-    /// Changes the elements of a key. Without any, the key is removed. If they are the same
-    /// afterwards and `reorders` is not set, nothing has changed.
+    /// Edits the elements of a key by `change`, and removes the key if none remain. An edit that
+    /// leaves the summary as it was is no write, unless it succeeds and `reorders` is set: the
+    /// summary may not show a new order.
     pub(crate) fn change_elements(
         &mut self,
         key: &[u8],
@@ -126,6 +132,7 @@ impl Change<'_> {
         let mut elements = taken.unwrap_or_else(|| Elements::new(value_type));
         let before = elements.summary();
         let result = change(&mut elements);
+        // Large parts that the edit has removed are freed in the background.
         self.keyspace.free_cut(&mut elements);
         let is_same = before == elements.summary() && !(reorders && result.is_ok());
         match current {

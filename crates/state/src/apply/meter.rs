@@ -13,6 +13,9 @@
 //! The counts depend only on keys and values, never on reference counts, the shape of a tree or the
 //! allocator. So all nodes agree. Every rule here is replicated state: a change needs a new feature
 //! level.
+//!
+//! A *command* is one item of a log entry. A *write* is a transaction, or an operation outside of
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -23,13 +26,13 @@ use crate::{ValueLimit, elements::MAX_RUN_BYTES, error::Rejection, map::Record};
 /// From this feature level on, apply is metered, and all members share large values.
 pub const METERED_LEVEL: u32 = 6;
 
-/// A command may copy so many times its allowance.
+/// The large copies of a command may total this multiple of the allowance.
 const COPIES: u64 = 8;
-/// The number of operations bounds the time of smaller copies.
+/// A copy is large from this size on. The limit on operations bounds the time of smaller copies.
 const LARGE_COPY_BYTES: u64 = 16 * 1024;
 /// What a member takes in the index of its tree.
 const INDEX_BYTES: usize = 16;
-/// An entry is full after this part of the allowance.
+/// An entry is full once it has spent more than the allowance divided by this.
 const ENTRY_PART: u64 = 2;
 
 /// The counts of the present entry, command and write. Nothing outlasts an entry.
@@ -49,11 +52,14 @@ pub(crate) struct Meter {
 struct WriteCount {
     /// The bytes of the transaction itself; `None` outside of one.
     txn_bytes: Option<u64>,
+    /// The new bytes so far.
     created: u64,
+    /// The bytes counted for each value or part, so that a rewrite does not count them again.
     by_target: BTreeMap<MeterKey, u64>,
 }
 
-/// A value or a part of one, whose versions replace each other.
+/// Identifies a value or a part of one, whose versions replace each other. It has the hash of the
+/// key, and then 0 for the whole value, the hash of a field's name, or the number of a list's run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MeterKey(u64, u64);
 
@@ -92,6 +98,7 @@ impl Meter {
         std::mem::take(&mut self.write).created
     }
 
+    /// Outside of a transaction, each operation is a write of its own, so its count is reset.
     pub(crate) fn end_operation(&mut self) {
         if !self.is_in_txn() && !self.write.by_target.is_empty() {
             self.write = WriteCount::default();
@@ -103,14 +110,14 @@ impl Meter {
     }
 
     /// Counts a key's new value, which is small or came with the request. Only a transaction can
-    /// have too many of those, and it calls [`Self::check`].
+    /// create too many such values, so only it counts them, and calls [`Self::check`].
     pub(crate) fn count_value(&mut self, key: &[u8], bytes: usize) {
         if self.is_in_txn() && bytes > 0 {
             self.count(MeterKey::value(key), bytes as u64, bytes as u64);
         }
     }
 
-    /// The same for new elements of a tree.
+    /// In a transaction, counts the bytes of new elements of a tree.
     pub(crate) fn count_elements(&mut self, bytes: usize) {
         if self.is_in_txn() {
             self.write.created += bytes as u64;
@@ -118,14 +125,15 @@ impl Meter {
         }
     }
 
-    /// The same for the copy of a tree with so many members. One later edit may rebuild its whole
-    /// index. A single copy always fits.
+    /// In a transaction, counts the index of a copied tree, because one later edit may rebuild the
+    /// whole index. The count is at most half the allowance, so a single copy always fits.
     pub(crate) fn count_index(&mut self, key: &[u8], members: usize) {
         let most = self.allowance.map_or(0, |allowance| allowance as usize / 2);
         self.count_value(key, (members * INDEX_BYTES).min(most));
     }
 
-    /// The same for the run that an edit of a list rebuilds, at an end or at an index.
+    /// In a transaction, counts the *run* (a packed chunk of a list's elements) that an edit
+    /// rebuilds. `index` is the edited position, or `None` for an end of the list.
     pub(crate) fn count_run(&mut self, list: Option<&Record>, index: Option<i64>) {
         let list = list.filter(|list| self.is_in_txn() && list.has_tree());
         let Some((list, summary)) = list.and_then(|list| Some((list, list.summary()?))) else {
@@ -133,6 +141,7 @@ impl Meter {
         };
         if summary.value_type.is_list() {
             let run = MAX_RUN_BYTES as u64;
+            // Estimate the elements in one run, and from that the run's number. Both ends share 1.
             let in_run = 1 + run * summary.count / (1 + summary.bytes().unwrap_or(0));
             let nth = index.map_or(1, |index| 2 + index.unsigned_abs() / in_run);
             self.count(MeterKey(xxh3_64(list.key()), nth), run, run);
@@ -157,7 +166,8 @@ impl Meter {
         Ok(())
     }
 
-    /// Returns how many of the bytes are new.
+    /// Counts `bytes` for a target, but in total no more than its size `whole_bytes`. Returns the
+    /// bytes that were added.
     fn count(&mut self, target: MeterKey, bytes: u64, whole_bytes: u64) -> u64 {
         let counted = self.write.by_target.entry(target).or_default();
         let more = bytes.min(whole_bytes.saturating_sub(*counted));
@@ -167,7 +177,8 @@ impl Meter {
         more
     }
 
-    /// Another key keeps this key's value, so its next version frees nothing.
+    /// Forgets what was counted for a key whose value another key now shares. The key's next
+    /// version frees nothing, so it must count again.
     pub(crate) fn forget(&mut self, key: &[u8]) {
         let first @ MeterKey(hash, _) = MeterKey::value(key);
         let all = &mut self.write.by_target;
@@ -182,7 +193,7 @@ impl Meter {
         self.check_with(0, 0)
     }
 
-    /// The same if the write created and copied so many more bytes.
+    /// Checks the limits as if the write had created and copied these further bytes.
     pub(super) fn check_with(&self, created: u64, copied: u64) -> Result<(), Rejection> {
         let Some(allowance) = self.allowance else { return Ok(()) };
         // The value limit may have fallen since a node admitted the transaction.

@@ -4,6 +4,9 @@
 //! keyspace is full, a copy from before the branch replaces it. Keyspaces are copied on write, so
 //! the copy itself is cheap, but not the writes after it. A [`Forecast`] tells whether it is
 //! needed.
+//!
+//! An optimistic transaction has already run on a snapshot. Its conditions are its read set
+//! (compares, and `hashed_reads`), and its branch repeats its writes.
 
 use std::collections::HashSet; // lookup only: keys of a condition
 
@@ -17,7 +20,7 @@ use crate::{
     leases::Leases, map::Record, time::UnixMillis,
 };
 
-/// What a transaction may change, as it was before.
+/// The savepoint for a rollback: all that a transaction may change, as it was before.
 struct Before {
     keyspace: Keyspace,
     revision: u64,
@@ -28,6 +31,7 @@ struct Before {
 }
 
 impl Change<'_> {
+    /// Evaluates the conditions, runs the chosen branch, and evicts for it. Rolls back on an error.
     pub(crate) fn transact(&mut self, txn: &Txn) -> Result<Outcome, Rejection> {
         // Remove expired keys first, each at its own revision. They stay removed even if the
         // transaction fails.
@@ -45,11 +49,13 @@ impl Change<'_> {
         for operation in branch {
             let mut keys = operation.keys();
             let found = keys.next().and_then(|key| self.current(key));
+            // `current` removes the expired keys among the operation's other keys, too.
             keys.for_each(|key| drop(self.current(key)));
             forecast.add(operation, found.as_ref());
         }
         self.meter.begin_txn(txn.payload_bytes());
         let may_fail = forecast.may_fail(self, txn.independent);
+        // The size to which the keyspace must shrink after the branch.
         let bound = self.bound(self.keyspace.effective_cap.unwrap_or(u64::MAX));
         let before = may_fail.then(|| self.copy());
         self.shared = Shared::Coming;
@@ -129,6 +135,7 @@ impl Change<'_> {
             TxnOperation::Write(operation) => self.operate(operation),
         };
         self.meter.check()?;
+        // In an `independent` transaction, most rejections are only that operation's outcome.
         done.or_else(|rejection| match rejection {
             Rejection::AnswerTooLarge { .. } | Rejection::TooCostly { .. } => Err(rejection),
             _ if !txn.independent => {
@@ -139,14 +146,17 @@ impl Change<'_> {
         })
     }
 
+    /// Runs the operations of a branch, and collects their results within the response's limit.
     fn branch(&mut self, branch: &[TxnOperation], txn: &Txn) -> Result<Vec<Outcome>, Rejection> {
-        // The node of such a transaction knows the results, because it has run it on a copy.
+        // With `hashed_reads`, the proposing node knows the results from its run on a snapshot.
         let (independent, has_results) = (txn.independent, txn.hashed_reads.is_none());
         let (mut answered, mut large) = (0, 0);
         let mut results = Vec::with_capacity(if has_results { branch.len() } else { 0 });
         for (index, operation) in branch.iter().enumerate() {
             let outcome = self.step(txn, index, operation)?;
             answered += outcome.value_bytes();
+            // `large` is exempt from the limit: all large values of an optimistic transaction, or
+            // else the largest one of an independent transaction or of a Take that allows it.
             if answered > ONE_ELEMENT_BYTES {
                 large = match outcome.large_bytes() {
                     bytes if txn.is_optimistic() => large + bytes,
@@ -162,6 +172,7 @@ impl Change<'_> {
         Ok(results)
     }
 
+    /// Whether a compare holds now.
     pub(crate) fn holds(&self, compare: &Compare) -> bool {
         let record = self.keyspace.live(&compare.key, self.clock);
         match &compare.test {
@@ -181,9 +192,11 @@ impl Change<'_> {
 }
 
 impl Change<'_> {
-    /// Whether these keys are unchanged. If the history does not reach back, they may have changed.
+    /// Whether no key of the read set has changed or expired since it was read. If the history does
+    /// not reach back to that revision, the keys count as changed.
     fn is_untouched(&self, hashed_reads: &HashedReadSet) -> bool {
         let HashedReadSet { since, from, until, keys } = hashed_reads;
+        // At the present clock, the same keys must exist as on the snapshot.
         if self.clock < *from || until.is_some_and(|until| self.clock >= until) {
             return false;
         }
@@ -195,6 +208,8 @@ impl Change<'_> {
             return true;
         }
         let since = Position::after(*since);
+        // Before `METERED_LEVEL`, the history of all keyspaces must reach back, not only this
+        // one's.
         let is_known = self.feature_level >= METERED_LEVEL || since >= self.history.floor();
         let Some(own) = self.history.of_keyspace_since(self.id, since).filter(|_| is_known) else {
             return keys.is_empty() && self.feature_level >= LARGE_VALUES_LEVEL;
@@ -213,6 +228,7 @@ impl Change<'_> {
         own.all(|change| change.cause != Cause::Cleared && !was_read(change.key()))
     }
 
+    /// Whether each named field of a hash has the given value, or is missing for `None`.
     fn has_fields(&self, record: Option<&Record>, fields: &[(Bytes, Option<Bytes>)]) -> bool {
         if check_type(ValueType::Hash, record).is_err() {
             return false;
@@ -230,7 +246,7 @@ impl Change<'_> {
 }
 
 impl Test {
-    /// The test that a key is still as this record.
+    /// The test that a key still has this record's version and deadline, or is still missing.
     pub(crate) fn unchanged(record: Option<&Record>) -> Self {
         Self::Unchanged {
             version: record.map_or(0, Record::version),

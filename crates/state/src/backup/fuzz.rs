@@ -1,4 +1,7 @@
-//! Fuzzes the decoder of backups.
+//! Fuzzes the decoder of backups, and the joining of backups.
+//!
+//! The decoder must stay within a memory limit, and give the same result however the file is split
+//! into chunks. Joining a single backup must leave its content as it is.
 
 use super::{
     BackupError, BackupKey, BackupSection, Decoder, END, End, Head, Joining, KEYS, KEYS_HEAD_BYTES,
@@ -8,17 +11,19 @@ use super::{
 use crate::{Found, Machine, Query, fuzz::MACHINES};
 use larder_base::fuzz::{Harness, chunk_bytes, join, pieces, take, within};
 
-/// The input is the size of the chunks, and pieces. Each piece is a kind of part and its payload,
-/// or one of the kinds below. The harness adds the checksums and the end.
+/// An input is one byte that chooses the chunk size, and then pieces. Each piece is one byte for
+/// the kind of a part, or for one of the kinds below, and the payload. The harness adds the
+/// checksums and the end.
 pub const BACKUPS: Harness = Harness { corpus, run };
 
-/// The keyspace, the number of keys, and keys that the harness compresses.
+/// A kind of piece: the keyspace, the number of keys, and keys that the harness compresses.
 const PLAIN_KEYS: u8 = 3;
-/// Bytes of the file, as they are.
+/// A kind of piece: bytes that go into the file as they are.
 const RAW: u8 = 4;
 /// What a byte of JSON or of uncompressed keys may allocate. An element may have a single byte.
 const BYTES_PER_BYTE: usize = 192;
 
+/// A backup of a state, without its end.
 fn backup_of(machine: &Machine) -> Option<Vec<u8>> {
     let Found::Everything(all, _) = machine.read(&Query::Everything).found else { return None };
     let keyspaces =
@@ -31,7 +36,7 @@ fn backup_of(machine: &Machine) -> Option<Vec<u8>> {
     Some(file)
 }
 
-/// The input for a backup without its end.
+/// The fuzz input for a backup without its end. With `decompresses`, its keys are `PLAIN_KEYS`.
 fn input_of(file: &[u8], decompresses: bool) -> Vec<u8> {
     let (mut rest, mut pieces) = (&file[START_BYTES..], Vec::new());
     while !rest.is_empty() {
@@ -45,6 +50,7 @@ fn input_of(file: &[u8], decompresses: bool) -> Vec<u8> {
             [&[kind], payload].concat()
         });
     }
+    // The first byte chooses the chunk size.
     [vec![6], join(pieces)].concat()
 }
 
@@ -81,6 +87,7 @@ fn file_of(input: &[u8]) -> (Vec<u8>, usize) {
             u8::MAX => (END, piece.to_vec()),
             kind => (kind.into(), piece.to_vec()),
         };
+        // A part with keys announces their number, and their length without compression.
         let mut head = if kind == KEYS { &payload[..] } else { &[] };
         let [_, count, length] = [(); 3].map(|()| u32::from_le_bytes(take(&mut head)));
         let length = (length as usize).min(MAX_PART_BYTES);

@@ -1,10 +1,11 @@
-//! Makes one backup of those of several shards.
+//! Joins the backups of several shards, which arrive one after the other, into one backup.
 //!
-//! The head comes first, so it is made of what the shards say beforehand. A keyspace may move
-//! before its shard's turn. So the keys of each are taken from the first backup that has it.
+//! The joined head is written first, from the heads that the shards report beforehand. A keyspace
+//! may move before its shard's turn. So each keyspace is taken from the first backup that has it.
 //!
-//! The partitions of a spread keyspace move one by one, and a part of a backup mixes them. So each
-//! shard is told what is [`Lacking`], leaves out the rest, and names its partitions in its head.
+//! The partitions of a spread keyspace move one by one, and a part of a backup mixes their keys, so
+//! the joiner cannot filter them. Instead it tells each shard which partitions are still
+//! [`Lacking`]. The shard sends only those, and names them in its head.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,15 +17,15 @@ use std::{
 use super::{BackupError, BackupSection, Decoder, Head, KeyspaceHead, Writer};
 use crate::PartitionSet;
 
-/// The most keyspaces that one further look at a shard asks for. Their names must fit a header.
+/// The most keyspaces in one repeated request to a shard. Their names must fit into a header.
 const MOST_NAMED: usize = 32;
 
 /// What the backup of a shard should have. The default is everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lacking {
-    /// Of these keyspaces, only these partitions.
+    /// The partitions that are needed, by keyspace.
     named: BTreeMap<String, PartitionSet>,
-    /// Whether nothing of other keyspaces is needed.
+    /// Whether only the keyspaces in `named` are needed. Otherwise all others are needed in full.
     is_all: bool,
 }
 
@@ -57,18 +58,21 @@ impl FromStr for Lacking {
 /// A backup of several shards in progress.
 #[derive(Debug)]
 pub struct Joining {
+    /// The head of the joined backup.
     head: Head,
     writer: Writer<Vec<u8>>,
     /// For each keyspace of the head, the partitions that no backup has had so far.
     missing: Vec<PartitionSet>,
-    /// The places in the head of the keyspaces that a shard has called spread.
+    /// The indexes in `head` of the keyspaces that a shard has reported as spread.
     spread: BTreeSet<usize>,
+    /// Reads the backup of the present shard.
     decoder: Decoder,
-    /// For each keyspace of the present backup, its place in the head if it is wanted.
+    /// For each keyspace of the present shard's backup, its index in `head`; `None` to skip it.
     places: Vec<Option<usize>>,
 }
 
-/// The head for the keyspaces of all these. The first one has the limits.
+/// Merges the heads of several shards into one, with each keyspace once. The limits come from the
+/// first head.
 pub fn join_heads(heads: Vec<Head>) -> Head {
     let joined = heads.into_iter().reduce(|mut all, one| {
         all.revision = all.revision.max(one.revision);
@@ -98,26 +102,29 @@ impl Joining {
         Ok(Self { head, writer, missing, spread, decoder, places })
     }
 
-    /// The names of the keyspaces with partitions that no backup has had so far, and those.
+    /// The keyspaces that are still incomplete, each with the partitions that no backup has had.
     pub fn missing(&self) -> impl Iterator<Item = (&str, PartitionSet)> {
         let names = self.head.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
         names.zip(self.missing.iter().copied()).filter(|(_, missing)| !missing.is_empty())
     }
 
-    /// What to ask of a shard in its turn.
+    /// The first request to a shard: everything, but of spread keyspaces only the missing
+    /// partitions.
     pub fn lacking(&self) -> Lacking {
         let named = |at: &usize| (self.head.keyspaces[*at].name.clone(), self.missing[*at]);
         Lacking { named: self.spread.iter().map(named).collect(), is_all: false }
     }
 
-    /// What to ask of a shard to which these keyspaces, or partitions of them, have moved since.
+    /// A repeated request to a shard, to which these keyspaces or some of their partitions have
+    /// moved.
     pub fn lacking_of(&self, names: &[String]) -> Lacking {
         let named = self.missing().filter(|(name, _)| names.iter().any(|one| one == name));
         let named = named.take(MOST_NAMED).map(|(name, missing)| (name.to_owned(), missing));
         Lacking { named: named.collect(), is_all: true }
     }
 
-    /// Notes that the present backup has a keyspace. Returns its place in the head if it is wanted.
+    /// Marks the partitions that the present shard offers as received. Returns the keyspace's index
+    /// in `head`, or `None` if it is unknown or complete.
     fn admit(&mut self, offered: &KeyspaceHead) -> Result<Option<usize>, BackupError> {
         let place = self.head.keyspaces.iter().position(|one| one.name == offered.name);
         let Some(place) = place.filter(|place| !self.missing[*place].is_empty()) else {
@@ -148,7 +155,7 @@ impl Joining {
                 }
                 BackupSection::Keys(keys) => {
                     if let Some(Some(place)) = self.places.get(keys.keyspace) {
-                        // Memory does not fail.
+                        // Writing to a `Vec` cannot fail.
                         drop(self.writer.keys(&keys.as_part(*place as u32)));
                     }
                 }

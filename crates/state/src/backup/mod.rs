@@ -55,27 +55,33 @@ pub use write::{KeysPart, Writer, key_parts};
 
 const MAGIC: [u8; 8] = *b"LARDERBK";
 const VERSION: u32 = 1;
+/// The length of the magic bytes and the version.
 const START_BYTES: usize = 12;
 
+// The kinds of parts.
 const HEAD: u16 = 1;
 const KEYS: u16 = 2;
 const END: u16 = u16::MAX;
 
-/// A reader that does not know the part must refuse the backup.
+/// A flag of a part: a reader that does not know the part must refuse the backup.
 const REQUIRED: u16 = 1;
+/// The length of a part's kind, flags, length and checksum.
 const PART_HEAD_BYTES: usize = 12;
+/// The length of the three numbers that precede the LZ4 block in a part with keys.
 const KEYS_HEAD_BYTES: usize = 12;
 /// A part with keys ends with the key that crosses this size.
 const PART_BYTES: usize = 256 * 1024;
 /// The longest payload. The longest key and value in one part need less.
 const MAX_PART_BYTES: usize = crate::LARGEST_VALUE_BYTES + 4 * 1024 * 1024;
 
+// The types of keys, and the flags in the same byte.
 const STRING: u8 = 0;
 const HASH: u8 = 1;
 /// A hash with fields that expire. Its value is that of a large one.
 const EXPIRING_HASH: u8 = 7;
 /// More elements of the key follow in the next item.
 const CONTINUES: u8 = 64;
+/// The key's expiry time follows its type.
 const EXPIRES: u8 = 128;
 
 /// What a backup says about itself, before the keys.

@@ -18,7 +18,9 @@ pub struct Decoder {
     /// Where the buffer begins in the backup.
     at: u64,
     has_head: bool,
+    /// The totals of the parts read so far, which must match `end`.
     sum: End,
+    /// The backup's last part, once it has arrived.
     end: Option<End>,
 }
 
@@ -34,11 +36,13 @@ pub enum BackupSection {
 /// Some keys of one keyspace. Their checksum is correct.
 #[derive(Debug)]
 pub struct Keys {
-    /// The keyspace's place in the head's list.
+    /// The keyspace's index in the head's list.
     pub keyspace: usize,
     /// The number of keys.
     pub count: u64,
+    /// The length of the keys without compression.
     length: usize,
+    /// The keys as an LZ4 block.
     block: Bytes,
     at: u64,
 }
@@ -159,7 +163,8 @@ impl Decoder {
         Ok(true)
     }
 
-    /// Takes a part with a valid checksum: its kind, flags, payload and place.
+    /// Takes the next part from the buffer and verifies its checksum. Returns its kind, flags,
+    /// payload and offset in the backup, or `None` if it needs more bytes.
     fn take(&mut self) -> Result<Option<(u16, u16, Bytes, u64)>, BackupError> {
         let at = self.at;
         let damaged = |why| BackupError::Damaged { at, why };
@@ -221,8 +226,8 @@ impl Keys {
         Ok(Self { keyspace, count, length, block: payload, at })
     }
 
-    /// The same keys for another backup, where their keyspace has this place. Their bytes are not
-    /// counted.
+    /// These keys as a part of another backup, in whose head their keyspace has the index
+    /// `keyspace`. The part adds nothing to `End::bytes`.
     pub(super) fn as_part(&self, keyspace: u32) -> KeysPart {
         KeysPart::new([keyspace, self.count as u32, self.length as u32], &self.block, 0)
     }

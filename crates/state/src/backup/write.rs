@@ -1,4 +1,7 @@
-//! Writes a backup part by part.
+//! Writes a backup file, whose format the parent module describes.
+//!
+//! The file is a sequence of checksummed *parts*: a head, any number of parts with keys, and an
+//! end. [`key_parts`] encodes the keys of a keyspace, and [`Writer`] frames the parts.
 
 use std::io::{self, Write};
 
@@ -12,6 +15,7 @@ use crate::{Elements, OwnedEntry, ValueType, View};
 #[derive(Debug)]
 pub struct Writer<W> {
     pub(super) out: W,
+    /// The totals of the parts so far. The last part stores them.
     pub(super) end: End,
     written: u64,
 }
@@ -19,7 +23,9 @@ pub struct Writer<W> {
 /// Some keys of one keyspace, encoded.
 #[derive(Debug)]
 pub struct KeysPart {
+    /// The number of keys that end in this part.
     keys: u32,
+    /// The bytes of keys and values, without compression.
     bytes: u64,
     payload: Vec<u8>,
 }
@@ -75,6 +81,7 @@ impl<W: Write> Writer<W> {
         self.written
     }
 
+    /// Writes one part with its header, and adds it to the totals.
     fn part(&mut self, kind: u16, payload: &[u8], keys: u64) -> io::Result<()> {
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let mut head = Vec::with_capacity(super::PART_HEAD_BYTES);
@@ -91,12 +98,14 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// The keys of a view in parts, each of which is encoded when it is taken, and no longer retained.
-/// `keyspace` is the place in the head's list, and `date_ahead_ms` how far the date is ahead of the
-/// replicated clock.
+/// Encodes the keys of a view as parts. The iterator encodes each part on demand, and then releases
+/// its keys. A large collection continues in the next part.
+///
+/// `keyspace` is the index in the head's list. `date_ahead_ms` is the wall clock minus the
+/// replicated clock: a backup stores expiry times by the wall clock.
 pub fn key_parts(keyspace: u32, view: View, date_ahead_ms: i64) -> impl Iterator<Item = KeysPart> {
     let mut entries = view.into_entries().peekable();
-    // A key whose elements are not written as a whole, and the place of the next one.
+    // A collection that is only partly written, and the index of its next element.
     let mut rest: Option<(OwnedEntry, usize)> = None;
     std::iter::from_fn(move || {
         if rest.is_none() {
@@ -109,6 +118,7 @@ pub fn key_parts(keyspace: u32, view: View, date_ahead_ms: i64) -> impl Iterator
                 rest.take().or_else(|| entries.next().map(|entry| (entry, 0)))
         {
             let (entry, elements) = (owned.entry(), owned.elements.as_ref());
+            // A large hash is packed into one value if it fits, unless its fields have TTLs.
             let expires = elements.is_some_and(Elements::has_deadlines);
             let whole = match expires {
                 true => entry.versioned(),

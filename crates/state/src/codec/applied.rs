@@ -13,6 +13,7 @@ use crate::{
     time::UnixMillis,
 };
 
+// Tags of outcomes.
 const SET: u8 = 1;
 const DELETED: u8 = 2;
 const INCREMENTED: u8 = 3;
@@ -31,6 +32,7 @@ const HASH_EDITED: u8 = 15;
 const CLAIMED: u8 = 16;
 const PICKED: u8 = 17;
 
+// Tags of rejections.
 const CONDITION_FAILED: u8 = 1;
 const NOT_A_NUMBER: u8 = 2;
 const OUT_OF_RANGE: u8 = 3;
@@ -61,6 +63,8 @@ const TOO_COSTLY: u8 = 27;
 const ENTRY_FULL: u8 = 28;
 const WRITE_TOO_LARGE: u8 = 29;
 
+// Flags. Each belongs to the flag byte of certain outcomes, of a rejection or of a value, so their
+// numbers overlap.
 const HAS_PREVIOUS: u8 = 1;
 const EXISTED: u8 = 2;
 const EXISTS: u8 = 1;
@@ -433,6 +437,7 @@ fn get_plain_rejection(reader: &mut Reader, tag: u8) -> Result<Rejection, Decode
     }
 }
 
+/// Writes a value that an outcome returns, if any. The outcome's flags say whether one follows.
 fn put_previous(out: &mut Writer, previous: Option<&Versioned>) {
     if let Some(Versioned { value, value_type, version, deadline }) = previous {
         out.u8(flag(deadline.is_some(), HAS_DEADLINE)

@@ -17,8 +17,8 @@ use crate::{
 const BEFORE: u8 = 1;
 const AFTER: u8 = 2;
 
-/// Encodes changes, with the present fields of large hashes by the places of their changes. With
-/// `keys_only`, strings and small hashes lose their values.
+/// Encodes changes. `hashes` has the current fields of large hashes, by the index of their change.
+/// With `keys_only`, the values of strings and small hashes are left out.
 pub fn encode_changes(
     changes: &[KeyChange],
     hashes: &BTreeMap<usize, Elements>,
@@ -46,6 +46,7 @@ pub fn encode_changes(
     out.finish()
 }
 
+/// Writes a record's type and value. A large hash with `fields` is packed into one value.
 fn put_value(out: &mut Writer, record: &Record, fields: Option<&Elements>, keys_only: bool) {
     let Some(fields) = fields else {
         out.u8(record.value_type() as u8);
@@ -57,7 +58,7 @@ fn put_value(out: &mut Writer, record: &Record, fields: Option<&Elements>, keys_
             out.u8(ValueType::Hash as u8);
             out.bytes(&packed);
         }
-        // A watch has no hash that is too large for one value, just as it has no set.
+        // Too large for one value: send a summary typed as a set, whose elements watches omit.
         None => {
             let summary = Summary { value_type: ValueType::Set, ..fields.summary() };
             out.u8(ValueType::Set as u8);

@@ -13,8 +13,9 @@ use crate::{
 
 /// Flags of a command.
 const HAS_SESSION: u8 = 1;
+/// The operation edits a hash. The decoder checks this against the operation.
 const EDITS_HASHES: u8 = 2;
-/// The number of elements follows the keyspace.
+/// The operation's `elements_cost` follows the keyspace.
 const HAS_ELEMENTS: u8 = 4;
 /// The write's number follows the session.
 const HAS_NUMBER: u8 = 8;
@@ -164,6 +165,7 @@ pub fn decode_entry(bytes: Bytes) -> Result<(Stamp, Vec<Command>), DecodeError> 
     split_entry(bytes, decode_command)
 }
 
+/// Reads a log entry, and passes the bytes of each command to `decode`.
 fn split_entry<T>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> Result<T, DecodeError>,
@@ -182,7 +184,7 @@ fn split_entry<T>(
     Ok((Stamp { now, access_hints }, commands))
 }
 
-/// The same entry without its first commands and its access hints.
+/// The same entry without its first `skipped` commands and its access hints.
 ///
 /// # Errors
 /// As [`decode_entry`].
@@ -207,7 +209,7 @@ pub fn count_commands(entry: &Bytes) -> u64 {
     count().map_or(0, |count| count as u64)
 }
 
-/// Snapshots use this too.
+/// Writes an eviction policy, in commands and snapshots.
 pub(crate) fn put_policy(out: &mut Writer, policy: Policy) {
     out.u8(match policy {
         Policy::NoEviction => 0,
@@ -217,7 +219,7 @@ pub(crate) fn put_policy(out: &mut Writer, policy: Policy) {
     });
 }
 
-/// Snapshots use this too.
+/// Reads an eviction policy.
 pub(crate) fn get_policy(reader: &mut Reader) -> Result<Policy, DecodeError> {
     Ok(match reader.u8()? {
         0 => Policy::NoEviction,
@@ -232,6 +234,7 @@ pub(crate) fn flag(set: bool, flag: u8) -> u8 {
     if set { flag } else { 0 }
 }
 
+/// Writes the number, if any. The caller records its presence in a flag.
 pub(crate) fn put_optional(out: &mut Writer, value: Option<u64>) {
     if let Some(value) = value {
         out.varint(value);

@@ -12,6 +12,7 @@ use crate::{
     CollectionQuery, CollectionResult, Edit, End, Score, ScoreRule, Span, Take, ValueType, Wanted,
 };
 
+// Tags of `Edit`.
 const ADD: u8 = 1;
 const REMOVE: u8 = 2;
 const SCORE: u8 = 3;
@@ -24,11 +25,13 @@ const INSERT: u8 = 9;
 const REMOVE_EQUAL: u8 = 10;
 const SPLICE: u8 = 11;
 
+// Flags of `ScoreRule`.
 const IF_ABSENT: u8 = 1;
 const IF_PRESENT: u8 = 2;
 const IF_HIGHER: u8 = 4;
 const IF_LOWER: u8 = 8;
 
+// Tags of `Wanted`.
 const COUNT: u8 = 1;
 const ELEMENTS: u8 = 2;
 const SCORES: u8 = 3;
@@ -40,10 +43,12 @@ const MEMBERS: u8 = 8;
 const FIELDS: u8 = 9;
 const DEADLINES: u8 = 10;
 
+// Tags of `Span`.
 const PLACES: u8 = 1;
 const BY_SCORE: u8 = 2;
 const BY_NAME: u8 = 3;
 
+// Tags of `Bound`.
 const UNBOUNDED: u8 = 0;
 const INCLUDED: u8 = 1;
 const EXCLUDED: u8 = 2;
@@ -303,7 +308,7 @@ fn get_all(reader: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
     (0..reader.count(1)?).map(|_| reader.bytes()).collect()
 }
 
-/// Fixed width: the bits of most scores are a large number.
+/// Writes a score with a fixed width: as a varint, most scores would be longer.
 fn put_score(out: &mut Writer, score: Score) {
     out.u64_le(score.sortable() as u64);
 }

@@ -8,8 +8,10 @@
 //! | record | after the version |
 //! |---|---|
 //! | command | flags (1: session, 2: edits hashes, 4: elements, 8: number), keyspace, \[about how many elements it visits\], \[session, sequence, first unacknowledged\], \[start of the node (8 bytes little-endian), number, term\], operation |
+//! | answers | with command flag 16, after the operation: count, each start, number and `bytes` |
 //! | operation | its number in the table (`crates/state/src/operation.rs`), and its fields as its `put` in `crates/state/src/operations` writes them |
 //! | edit | 1 add: names; 2 remove: names; 3 score: rule, count, each score and name; 4 increment: rule, score, name; 5 remove: span; 6 trim: first, last (signed); 7 push: end, flags (1: creates), elements; 8 replace: place (signed), element; 9 insert: flags (1: after), the other element, element; 10 remove equal ones: count (signed), element |
+//! | edit 11 | splice: place, count of removed elements, elements |
 //! | rule | flags (1: if absent, 2: if present, 4: if higher, 8: if lower) |
 //! | in a transaction 255 Query | key, type, 1 count: span; 2 elements: span, flags (1: backwards), skip, most; 3 scores: names; 4 rank: flags (1: backwards), name; 5 find: from (signed), most, compared, element; 6 random: flags (1: repeats), seed, count; 7 scan: from, count; 8 members: names; 9 fields: names; 10 deadlines: names |
 //! | span | 1 places: first, last (signed); 2 scores, 3 names: two bounds (0 none, 1 included, 2 excluded) |
@@ -34,6 +36,7 @@
 //! | outcome 13 KeyspaceCreated | id |
 //! | outcome 14 Done | |
 //! | outcome 15 HashEdited | result (signed) |
+//! | outcome 16 Claimed | flags (1: held), token |
 //! | outcome 17 Collection | count of numbers, each a flag (1: present) and \[number (signed)\]; count of elements, each its score and bytes |
 //! | versioned | flags (1: deadline, 2: hash, 4: collection), version, \[deadline (signed)\], value |
 //! | membership | count of configs, each a count of ids, ascending; count of nodes, ascending by id: id, name, incarnation (16 bytes) |

@@ -1,4 +1,7 @@
-//! The edits that turn an earlier copy of a collection into a later one, for a keyspace that moves.
+//! The edits that turn an earlier copy of a collection into a later one. While a keyspace moves,
+//! the source shard sends these edits instead of the whole collection.
+//!
+//! Both copies are copy-on-write trees, so the comparison skips the nodes that they share.
 
 use std::{cmp::Ordering::Equal, collections::BTreeMap, iter::successors, ops::Range};
 
@@ -13,13 +16,13 @@ use crate::{
 /// One edit of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ElementEdit {
-    /// A member comes, or changes.
+    /// Adds a member or a field, or replaces it.
     Put(Bytes, Score),
-    /// The member with this name goes.
+    /// Removes the member or the field with this name.
     Remove(Bytes),
-    /// An element of a list comes at this place.
+    /// Inserts an element into a list at this index.
     Insert(u64, Bytes),
-    /// So many elements of a list go, from this place on.
+    /// Removes elements from a list: the index of the first one, and their number.
     Cut(u64, u64),
 }
 
@@ -41,10 +44,12 @@ struct CommonPart {
     count: usize,
 }
 
-/// The most elements that have the same order in both copies: the heaviest increasing subsequence
-/// of these parts. `LMOVE` takes a large element to the other end without a copy.
+/// Chooses the common parts that can stay: the subsequence with the most elements whose order is
+/// the same in both copies (the heaviest increasing subsequence). Parts can change their order,
+/// because `LMOVE` takes a large element to the other end without a copy.
 fn in_order(parts: &[CommonPart]) -> Vec<CommonPart> {
-    // By where a subsequence ends in the old list: its count, which only rises, and its last part.
+    // The end of a subsequence in the old list -> (its number of elements, the index of its last
+    // part). The numbers rise with the keys.
     let mut best = BTreeMap::<usize, (usize, usize)>::new();
     let mut previous = Vec::with_capacity(parts.len());
     for (index, part) in parts.iter().enumerate() {
@@ -68,8 +73,8 @@ fn in_order(parts: &[CommonPart]) -> Vec<CommonPart> {
 }
 
 impl Elements {
-    /// Calls `take` with each edit that makes these elements of `old`, which has the same type.
-    /// The deadlines of fields are `later_ms` later.
+    /// Calls `take` with each edit that turns `old` into `self`. Both have the same type. The edits
+    /// shift the deadlines of fields by `later_ms`.
     pub(crate) fn edits_since<E>(
         &self,
         old: &Self,
@@ -83,7 +88,7 @@ impl Elements {
         let order = if is_hash { hash::by_name } else { Element::compare };
         let (old, new) = (old.as_tree(), self.as_tree());
         let [old, new] = old.items.stretches(&new.items).map(|all| all.filter_map(Stretch::own));
-        // Most elements of a changed leaf are the same. Reading each would wait for memory.
+        // Most elements of a changed leaf are the same. Comparing pointers avoids cache misses.
         let is = |old: &Element, new: &Element| old.shared.heap_ptr() == new.shared.heap_ptr();
         let order = |old: &&_, new: &&_| if is(old, new) { Equal } else { order(old, new) };
         for pair in pairs(old, new, order) {
@@ -106,7 +111,8 @@ impl Elements {
         Ok(())
     }
 
-    /// The parts that both lists share stay. What lies between them is replaced.
+    /// Finds the parts that both lists share by their addresses, and replaces the ranges between
+    /// them.
     fn edits_of_list<E>(
         &self,
         old: &Self,
@@ -141,7 +147,7 @@ impl Elements {
         replace(kept..end, done..at)
     }
 
-    /// Applies an edit. One for another type has no effect.
+    /// Applies an edit. An edit for another type of collection has no effect.
     pub(crate) fn apply_edit(&mut self, edit: &ElementEdit) {
         let len = self.len();
         let place = |at: u64| usize::try_from(at).map_or(len, |at| at.min(len));

@@ -1,4 +1,7 @@
-//! Changes of collections, and what they return.
+//! The writes to collections: [`Edit`] adds, changes or removes elements, and [`Take`] pops them.
+//!
+//! The primitives on [`Elements`] at the end of the file hide whether a collection is packed or a
+//! tree. A *place* is an index from 0.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -20,7 +23,7 @@ const TAKEN_BYTES: usize = 16;
 /// A change of some elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Edit {
-    /// Adds members to a set. Returns how many are new.
+    /// Adds members to a set (`SADD`). Returns how many are new.
     Add(Vec<Bytes>),
     /// Removes members of a set or of a sorted set. Returns how many there were.
     Remove(Vec<Bytes>),
@@ -44,7 +47,7 @@ pub enum Edit {
     },
     /// Removes a part of a sorted set. Returns how many members there were.
     RemoveSpan(Span),
-    /// Removes all elements of a list but those from one place to another, both inclusive.
+    /// Keeps only the elements of a list from one place to another, both inclusive (`LTRIM`).
     Trim(i64, i64),
     /// Adds elements to a list, one after another. Returns its length.
     Push {
@@ -63,12 +66,12 @@ pub enum Edit {
         /// The new element.
         element: Bytes,
     },
-    /// Inserts an element beside another one. Returns the length, -1 if the other one is missing,
-    /// and 0 if the key is.
+    /// Inserts an element next to a pivot (`LINSERT`). Returns the length, -1 if the pivot is
+    /// missing, and 0 if the key is missing.
     Insert {
-        /// The other one, of which the first counts.
+        /// The pivot. Its first occurrence counts.
         beside: Bytes,
-        /// Whether the new one comes after it.
+        /// Whether the new element comes after the pivot.
         after: bool,
         /// The new element.
         element: Bytes,
@@ -80,13 +83,13 @@ pub enum Edit {
         /// How many to remove: the first ones, or the last ones if it is negative; 0 for all.
         count: i64,
     },
-    /// Replaces neighbouring elements of a stream. Returns how many went.
+    /// Replaces a range of elements of a stream. Returns how many were removed.
     Splice {
-        /// The place of the first one.
+        /// The place of the first element to replace.
         at: u64,
-        /// How many go.
+        /// How many elements to remove.
         removed: u64,
-        /// What comes in their place.
+        /// The elements to insert instead.
         elements: Vec<Bytes>,
     },
 }
@@ -113,7 +116,8 @@ pub struct ScoreRule {
     pub if_lower: bool,
 }
 
-/// Removes elements and returns them, with the number of elements before.
+/// A pop, as in `LPOP`, `ZPOPMIN`, `SPOP` or `LMOVE`. Returns the removed elements, and the number
+/// of elements before.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Take {
     /// From which end. `None` for any members of a set.
@@ -142,8 +146,8 @@ impl ScoreRule {
 }
 
 impl Edit {
-    /// How many elements and bytes it adds at most. A missing key has no elements. Without
-    /// `search`, all members count as new.
+    /// The most that the edit adds, as (elements, bytes). `before` is `None` for a missing key.
+    /// With `search`, looks up which members are new; otherwise all count as new.
     pub(crate) fn growth(&self, before: Option<&Elements>, search: bool) -> (u64, u64) {
         fn total<'a>(all: impl Iterator<Item = &'a Bytes>) -> (u64, u64) {
             all.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.len() as u64))
@@ -255,7 +259,8 @@ impl Edit {
         })
     }
 
-    /// The most bytes of a list that it copies, if it removes elements all over the list.
+    /// The most bytes of runs that the edit copies, if it may remove elements all over the list:
+    /// one run for each match. `None` for other edits.
     pub(crate) fn scattered_bytes(&self, list: &Elements) -> Option<u64> {
         let Self::RemoveEqual { element, count: count @ (..=-2 | 0 | 2..) } = self else {
             return None;
@@ -263,7 +268,7 @@ impl Edit {
         Some((list.equal_places(element, *count).count() * MAX_RUN_BYTES) as u64)
     }
 
-    /// Whether values of this type can be edited so.
+    /// Whether the edit applies to values of this type.
     pub(crate) fn suits(&self, value_type: ValueType) -> bool {
         match self {
             Self::Add(_) => value_type == ValueType::Set,
@@ -291,7 +296,7 @@ impl Edit {
         }
     }
 
-    /// Whether it compares all elements each time.
+    /// Whether the edit may compare every element of the list.
     pub(crate) fn is_search(&self) -> bool {
         matches!(self, Self::Insert { .. } | Self::RemoveEqual { .. })
     }
@@ -331,13 +336,13 @@ impl Edit {
 }
 
 impl Take {
-    /// Whether it has room for a large element.
+    /// Whether the caller accepts one large element on top of `most_bytes`.
     pub(crate) fn takes_any(&self) -> bool {
         self.most_bytes >= ANY_ELEMENT_ROOM as u64
     }
 
-    /// The element that it takes, if that is a single large one of a list. A move must not copy
-    /// it: each unsent reply would keep a copy, for which no request and no key has paid.
+    /// The element to pop, if this pops a single large element of a list. `LMOVE` must share it and
+    /// not copy it: each unsent reply would keep a copy that no memory limit counts.
     pub(crate) fn large_element(&self, from: &Elements) -> Option<LargeElement> {
         let at = if self.from == Some(End::Last) { from.len().checked_sub(1)? } else { 0 };
         from.list.large(at).filter(|_| self.count == 1)
@@ -377,7 +382,7 @@ impl Take {
         Ok(CollectionResult { elements, ..CollectionResult::number(len) })
     }
 
-    /// The same without returning the elements, so that they may have any size.
+    /// Like `apply`, but does not return the elements, so they may have any size.
     pub(crate) fn discard(&self, from: &mut Elements) -> CollectionResult {
         let len = from.len();
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(len);
@@ -386,7 +391,7 @@ impl Take {
         CollectionResult::number(len)
     }
 
-    /// The end from which so many elements go, or their places in a set, which has no ends.
+    /// Chooses `count` elements: the end to pop from, or for a set `None` and random places.
     fn choose(&self, from: &Elements, count: usize) -> (Option<End>, Vec<usize>) {
         match self.from.or((from.value_type != ValueType::Set).then_some(End::First)) {
             None => (None, Vec::from_iter(Random(self.seed).distinct(count, from.len()))),
@@ -396,6 +401,7 @@ impl Take {
 }
 
 impl Elements {
+    /// Removes the elements that `Take::choose` chose.
     fn remove_taken(&mut self, count: usize, end: Option<End>, places: &[usize]) {
         match end {
             Some(End::First) => self.remove_places(0..count),
@@ -410,7 +416,7 @@ impl Elements {
         usize::try_from(at).ok().filter(|at| *at < self.len())
     }
 
-    /// The places that exist among these.
+    /// The range of `count` places from `at` on, clamped to the length.
     fn places_from(&self, at: u64, count: u64) -> Range<usize> {
         let within =
             |place: u64| usize::try_from(place).map_or(self.len(), |at| at.min(self.len()));
@@ -448,7 +454,8 @@ impl Elements {
         self.list.insert(at, element);
     }
 
-    /// Adds what a move has taken. `large` is its [`Take::large_element`].
+    /// Pushes the element that `LMOVE` has popped. `large` is the result of
+    /// [`Take::large_element`].
     pub(crate) fn push_moved(
         &mut self,
         taken: &CollectionResult,
@@ -466,7 +473,7 @@ impl Elements {
         self.change_score(name, |_| Some(score));
     }
 
-    /// The same with the score that `choose` makes of the present one, if it makes one.
+    /// Passes the member's current score to `choose`. If that returns a score, sets and returns it.
     fn change_score(
         &mut self,
         name: &[u8],
@@ -491,7 +498,8 @@ impl Elements {
         Some(score)
     }
 
-    /// Puts a member with a score at its place in `items`, instead of the one that is there.
+    /// Stores a member in both sequences. `place` is the result of its search in `items`: `Ok`
+    /// replaces the member there, and `Err` inserts.
     pub(super) fn put_scored(&mut self, place: Result<usize, usize>, element: Element) {
         let before = place.ok().and_then(|at| self.items.get(at));
         if let Some(before) = before
@@ -531,7 +539,8 @@ impl Elements {
         }
     }
 
-    /// Removes the elements at neighbouring places, in the order that users see.
+    /// Removes a range of places, in the order that users see. A large range goes to `cut`, to be
+    /// freed later.
     fn remove_places(&mut self, places: Range<usize>) {
         if let Some(packed) = &mut self.packed {
             return packed.remove(places);
@@ -549,8 +558,8 @@ impl Elements {
             let cut = self.items.remove_range(places.clone());
             self.cut.extend(cut.map(|items| Self { items, ..rest.clone() }));
         } else {
-            // Each access to a member waits for memory. So members are neither cloned, nor compared
-            // by their bytes with themselves.
+            // Remove the same members from `items`, which is sorted by hash. Each access to a
+            // member is a cache miss. So members are not cloned, and pointers are compared first.
             let hashed = self.by_score.range(places.clone()).map(|one| (one.hash(), one));
             let mut gone: Vec<_> = hashed.collect();
             let order = |(hash, one): &(u64, &Element), other_hash: u64, other: &Element| {
@@ -568,8 +577,8 @@ impl Elements {
         self.cut.extend(cut.map(|items| Self { items, ..rest }));
     }
 
-    /// The places of equal elements in a list, from the first one on, or from the last one.
-    /// Compares so many elements.
+    /// The places at which a list has `element`. Examines at most `compared` elements, from the
+    /// front or, if `backwards`, from the back.
     pub(super) fn places_of<'a>(
         &'a self,
         element: &'a [u8],
@@ -586,8 +595,8 @@ impl Elements {
         places.filter(move |(_, one)| *one == element).map(|(at, _)| at)
     }
 
-    /// The places of equal elements in a list: all of them if `count` is 0, the last ones if it is
-    /// negative.
+    /// The places that `LREM` removes: the first `count` matches, the last ones if `count` is
+    /// negative, or all if it is 0.
     fn equal_places<'a>(
         &'a self,
         element: &'a [u8],

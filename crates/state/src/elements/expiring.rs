@@ -1,15 +1,15 @@
-//! The fields of a hash that have a time to live.
+//! The index of the fields of a hash that have a TTL, by deadline.
 //!
-//! Such a field is there until its time has come, and the state then removes it (`eviction`). So
-//! reads need not compare deadlines.
+//! An expired field stays visible until apply removes it (`eviction`). So reads need not compare
+//! deadlines.
 
 use super::{Element, Elements, hash::by_name};
 use crate::{map::Sequence, time::UnixMillis};
 
-/// Counted bytes of a field's place among the deadlines. This is replicated state: a change needs a
-/// new feature level.
+/// Counted bytes of a field's entry in the index. This is replicated state: a change needs a new
+/// feature level.
 const PLACE_BYTES: u64 = 24;
-/// Counted bytes of the places of a hash with such fields. This is replicated state, too.
+/// Counted bytes of the index itself, once for each hash. This is replicated state, too.
 const HASH_BYTES: u64 = 192;
 /// What a deadline adds to a field and to the summary of its hash.
 const DEADLINE_BYTES: u64 = 8;
@@ -36,7 +36,7 @@ fn order(deadline: UnixMillis) -> u64 {
 }
 
 impl Expiring {
-    /// The counted bytes that a field needs at most if it gets a deadline.
+    /// The most counted bytes that a deadline adds. `is_first`: no other field of the hash has one.
     pub(super) const fn growth(is_first: bool) -> u64 {
         PLACE_BYTES + DEADLINE_BYTES + if is_first { HASH_BYTES + DEADLINE_BYTES } else { 0 }
     }
@@ -89,6 +89,7 @@ impl Expiring {
         first
     }
 
+    /// Frees the index if it is empty.
     fn settle(&mut self) {
         self.0.take_if(|all| all.len() == 0);
     }

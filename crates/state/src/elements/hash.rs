@@ -1,8 +1,8 @@
 //! Hashes that are too large for one value.
 //!
-//! Each field is an element with the bytes that it has in a packed hash, so packing again only
-//! joins them. Its deadline follows if it has one, except in a [`LargeField`]. The score is the
-//! number of its addition, which keeps the order.
+//! Each field is an element with the bytes that it has in a packed hash, so packing the hash again
+//! only concatenates the elements. A field's deadline follows these bytes, except in a
+//! [`LargeField`]. Each new field gets the next score, so `by_score` keeps the order of insertion.
 
 use std::cmp::Ordering;
 
@@ -102,8 +102,8 @@ impl Elements {
         self.named(name)?.as_field().map(|(_, deadline)| deadline)
     }
 
-    /// Sets a field: packed, with its deadline. Without a score, it keeps its place, or comes last
-    /// if it is new.
+    /// Stores a field, given as its packed bytes and its deadline, if any. Without a `score`, an
+    /// existing field keeps its position, and a new field comes last.
     pub(super) fn put_field(&mut self, field: &[u8], score: Option<Score>) {
         let place = self.member(name(field));
         let before = place.ok().and_then(|at| self.items.get(at));
@@ -125,11 +125,12 @@ impl Elements {
         self.put_scored(place, field);
     }
 
-    /// Sets the deadline of a field, and its value if there is one. Returns whether the field is
-    /// new.
+    /// Sets the TTL of a field, and its value if one is given. A deadline that has passed removes
+    /// the field. Returns whether a value was given for a missing field.
     fn put(&mut self, name: &[u8], value: Option<&[u8]>, ttl: Ttl, clock: UnixMillis) -> bool {
         let present = self.named(name).cloned();
         let before = present.as_ref().and_then(Element::as_field);
+        // A large field that only gets a new deadline shares its bytes with the old element.
         let kept = present.as_ref().and_then(Element::large).filter(|_| value.is_none());
         let Some(value) = value.or(before.map(|(field, _)| field.value)) else { return false };
         let deadline = match ttl {

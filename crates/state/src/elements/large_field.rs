@@ -1,7 +1,7 @@
 //! Large fields of hashes, which keep their deadline apart from their bytes.
 //!
 //! So a new deadline neither copies nor reads the value. Counted sizes, digests and all formats
-//! have the deadline behind the field, as the element of a small field has it.
+//! still use the *whole* form, as a small field stores it: the packed field, then its deadline.
 
 use std::borrow::Cow;
 
@@ -24,11 +24,11 @@ pub(super) struct LargeField {
     content: Arc<Content>,
 }
 
-/// What the elements with different deadlines share.
+/// The bytes of a field. Its elements with different deadlines share them.
 #[derive(Clone)]
 struct Content {
     packed: Vec<u8>,
-    /// It has read `packed`.
+    /// The hasher's state after `packed`, so that a new deadline hashes only 8 more bytes.
     hasher: Xxh3Default,
 }
 
@@ -68,19 +68,19 @@ impl Element {
         }
     }
 
-    /// The deadline that its bytes lack.
+    /// The deadline of a large field, which `bytes` excludes. `None` for other elements.
     pub(super) fn deadline_apart(&self) -> Option<UnixMillis> {
         self.large()?.deadline
     }
 
-    /// The number of its bytes with that deadline.
+    /// The length of the element's whole form.
     pub(super) fn whole_len(&self) -> usize {
         self.bytes().len() + self.deadline_apart().map_or(0, |at| size_of_val(&at.0))
     }
 }
 
 impl Elements {
-    /// The deadline that one of these elements lacks.
+    /// The deadline that `element` excludes, if it is the bytes of a large field of this hash.
     pub(super) fn deadline_apart(&self, element: &[u8]) -> Option<UnixMillis> {
         if element.len() < LARGE_FIELD_BYTES || !self.has_deadlines() {
             return None;
@@ -93,7 +93,7 @@ impl Elements {
         element.len() + self.deadline_apart(element).map_or(0, |at| size_of_val(&at.0))
     }
 
-    /// One of these elements with its deadline, which is `later_ms` later.
+    /// The whole form of an element of this collection, with its deadline shifted by `later_ms`.
     pub(super) fn whole<'a>(&self, element: &'a [u8], later_ms: i64) -> Cow<'a, [u8]> {
         match self.deadline_apart(element) {
             Some(at) => [element, &at.0.saturating_add(later_ms).to_le_bytes()].concat().into(),
@@ -102,7 +102,7 @@ impl Elements {
         }
     }
 
-    /// Adds the missing deadlines to some of these elements. That copies large fields.
+    /// Converts elements of this collection to their whole form. That copies large fields.
     pub(super) fn make_whole(&self, elements: &mut [(Bytes, Score)]) {
         for (element, _) in elements {
             if let Cow::Owned(whole) = self.whole(element, 0) {

@@ -12,17 +12,19 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{digest_of, packed::MAX_BYTES};
 use crate::map::{Item, Sequence, Stretch, Sum};
 
-/// A run takes no element beyond this size. Only that of a small list can be larger. The meter
-/// counts it, so a change needs a new feature level.
+/// A run accepts no further element beyond this size. Only a single large element, or the one run
+/// of a small list, exceeds it. The meter counts this size, so a change needs a new feature level.
 pub(crate) const MAX_RUN_BYTES: usize = 1000;
-/// After a removal, neighbours that have fewer bytes together become one.
+/// After a removal, two adjacent runs merge if together they have fewer bytes than this.
 const FEW_BYTES: usize = MAX_RUN_BYTES / 2;
-/// A copy from before so large a removal is freed elsewhere.
+/// A removal of more elements leaves the freeing to the caller: see `List::remove_range`.
 const MANY_ELEMENTS: usize = 1000;
-/// A larger element goes into its run without a second copy, which is slower for each byte.
+/// A larger element is copied into its run byte by byte. That is slower, but needs no temporary
+/// buffer of the same size.
 const BUFFERED_BYTES: usize = 16 * 1024 * 1024;
 
-/// Neighbouring elements. Each has its length before it.
+/// Adjacent elements in one allocation, each after its length. In the header, `count` is 1 (one
+/// run), and `items` is the number of elements.
 #[derive(Clone)]
 pub(super) struct Run(ThinArc<Sum, u8>);
 
@@ -40,6 +42,7 @@ impl AsRef<[u8]> for LargeElement {
 #[derive(Clone, Default)]
 pub(super) struct List(Sequence<Run>);
 
+/// Appends an element: its length as a varint, then its bytes.
 pub(super) fn put(packed: &mut Vec<u8>, element: &[u8]) {
     put_length(packed, element.len());
     packed.extend_from_slice(element);
@@ -105,7 +108,7 @@ impl Run {
         take(&mut self.packed()).unwrap_or_default()
     }
 
-    /// The same with another element before the one at a place, or at the end.
+    /// A copy of the run with `element` inserted at the offset `at`.
     fn with(&self, at: usize, element: &[u8]) -> Self {
         let mut rest = self.packed();
         for _ in 0..at {
@@ -121,7 +124,7 @@ impl Run {
         Self::new(sum, &packed)
     }
 
-    /// The same without the element at a place; `None` if there is no other.
+    /// A copy of the run without the element at the offset `at`; `None` if it would be empty.
     fn without(&self, at: usize) -> Option<Self> {
         let mut rest = self.packed();
         (0..at).for_each(|_| _ = take(&mut rest));
@@ -169,7 +172,7 @@ impl List {
         }
     }
 
-    /// Moves the run at this place to a new allocation. Returns the old one.
+    /// Moves the run with this index to a new allocation. Returns the old run and its bytes.
     pub(super) fn reallocate(&mut self, at: usize) -> Option<(Run, usize)> {
         let old = self.0.get(at)?.clone();
         self.0.replace(at, Run::new(old.sum(), old.packed()));
@@ -181,7 +184,7 @@ impl List {
         self.0.sum().items
     }
 
-    /// The sum of the elements.
+    /// The totals of the list, in which `count` is the number of elements and not of runs.
     pub(super) fn sum(&self) -> Sum {
         Sum { count: self.len(), ..self.0.sum() }
     }
@@ -241,6 +244,7 @@ impl List {
             let joined = present.with(offset, element);
             return self.0.replace(run, joined);
         }
+        // The element gets a new run. In the middle of a full run, split that run first.
         if (1..present.len()).contains(&offset)
             && let [Some(left), Some(right)] = present.split(offset)
         {
@@ -283,10 +287,12 @@ impl List {
         }
     }
 
-    /// Removes the elements at these positions. Returns a copy from before if so many go that the
-    /// caller should free them elsewhere.
+    /// Removes the elements at these positions. After a large removal, returns a copy of the old
+    /// list: it keeps the elements alive, so that the caller can free them outside the state's
+    /// lock.
     pub(super) fn remove_range(&mut self, places: Range<usize>) -> Option<Self> {
         let before = (places.len() > MANY_ELEMENTS).then(|| self.clone());
+        // Split at the end first, so that the two indexes below stay valid.
         self.cut(places.end);
         let (start, end) = (self.cut(places.start), self.cut(places.end));
         self.0.remove_range(start..end);
@@ -296,7 +302,7 @@ impl List {
         before
     }
 
-    /// Lets a run begin at a position, and returns the place of the run.
+    /// Splits a run so that one begins at the position `at`, and returns the index of that run.
     fn cut(&mut self, at: usize) -> usize {
         let Some((run, offset)) = self.0.place_of_item(at) else { return self.0.len() };
         if offset == 0 {
@@ -309,7 +315,7 @@ impl List {
         run + 1
     }
 
-    /// The place of the first element that does not belong to the beginning.
+    /// The position of the first element for which `is_beginning` is false, as for a slice.
     pub(super) fn partition_point(&self, is_beginning: impl Fn(&[u8]) -> bool) -> usize {
         let runs = self.0.partition_point(|run| is_beginning(run.first()));
         let Some(last) = runs.checked_sub(1).and_then(|last| Some((last, self.0.get(last)?)))
@@ -319,8 +325,8 @@ impl List {
         self.0.items_before(last.0) + last.1.iter().take_while(|one| is_beginning(one)).count()
     }
 
-    /// A part of the elements that begins at the first of these places: its length, and its sum if
-    /// that is known without a look at them.
+    /// The length of a prefix of `places` that follows the structure of the tree. If the prefix is
+    /// a whole subtree, also returns its sum, which needs no visit to the elements.
     pub(super) fn part(&self, places: Range<usize>) -> (usize, Option<Sum>) {
         let Some((run, offset)) = self.0.place_of_item(places.start) else { return (0, None) };
         let present = self.0.get(run).map_or(0, Run::len);
@@ -348,7 +354,7 @@ impl List {
         })
     }
 
-    /// Takes it apart, leaf by leaf.
+    /// Frees the list leaf by leaf, and calls `rest` after each leaf.
     pub(super) fn dismantle(self, rest: &mut dyn FnMut()) {
         self.0.dismantle(&mut |runs| {
             drop(runs);

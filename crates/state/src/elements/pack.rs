@@ -1,4 +1,5 @@
-//! All elements as one value, for writes that replace a collection.
+//! Serializes the elements of a collection: as one value for a write that replaces the collection,
+//! and in parts for snapshots and backups. A *place* is the index of an element.
 //!
 //! The value begins with its type (one byte). Each element follows: its score if it has one (8
 //! bytes, the sortable integer in little-endian), its length as a varint, and its bytes. Snapshots
@@ -16,8 +17,8 @@ use crate::{
 };
 
 impl Elements {
-    /// The end of a part that begins at a place and has about so many bytes, and at least one
-    /// element.
+    /// The end of a part that begins at the place `from`. The part has about `bytes` bytes, and at
+    /// least one element. Each element counts 10 extra bytes for its score and its length.
     pub(crate) fn end_of_part(&self, from: usize, bytes: usize) -> usize {
         let mut left = bytes;
         let fits = |element: &&[u8]| {
@@ -35,7 +36,7 @@ impl Elements {
         }
     }
 
-    /// Adds the next element of [`Self::put_part`].
+    /// Reads one element that [`Self::put_part`] wrote, and adds it.
     pub(crate) fn take_one(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
         let (element, score) = get_one(reader, self.value_type)?;
         self.insert(&element, score);
@@ -51,8 +52,8 @@ impl Elements {
         }
     }
 
-    /// The packed elements from a place on, about so many bytes and at least one of them, and the
-    /// place after them. The deadlines of fields are `later_ms` later.
+    /// Packs at least one element from the place `from` on, up to about `bytes` bytes. Returns
+    /// them, and the place of the next element. Shifts the deadlines of fields by `later_ms`.
     pub fn pack_part(&self, from: usize, bytes: usize, later_ms: i64) -> (Bytes, usize) {
         let end = self.end_of_part(from, bytes);
         let mut out = Writer::with_capacity(bytes.min(1024));
@@ -82,7 +83,7 @@ impl Elements {
         out.finish()
     }
 
-    /// The type of packed elements, and the elements, of which there are one or more.
+    /// Decodes a packed value into its type and its elements, of which there is at least one.
     ///
     /// # Errors
     /// If the value is not their packed form.
@@ -106,8 +107,8 @@ impl Elements {
         Ok((value_type, elements))
     }
 
-    /// The elements in a value that is written now. Of equal members, the last one counts. The
-    /// deadlines of fields are times to live there.
+    /// Builds the collection from the value of a write. Of equal members, the last one counts. In
+    /// such a value, the deadlines of fields are TTLs, which count from `now`.
     ///
     /// # Errors
     /// As [`Self::list`].
@@ -124,7 +125,7 @@ impl Elements {
     }
 }
 
-/// The same field of a hash with a later deadline, if it has one.
+/// The element of a hash with its deadline, if any, shifted by `ms`.
 pub(super) fn later(element: &[u8], ms: i64) -> Cow<'_, [u8]> {
     match Field::of_element(element) {
         Some((field, Some(deadline))) => {

@@ -1,8 +1,8 @@
 //! The members of a small set or sorted set, in one buffer.
 //!
-//! They are in the order that users see, and in the form of [`pack`](super::pack). So is a record
-//! with packed elements, and a list's run. Each search reads the buffer from its beginning, which
-//! at this size is as fast as a search of a tree.
+//! A sorted set is ordered by score, and a set by the hash of each name. The members have the
+//! encoding of [`pack`](super::pack), like the packed elements in a record and the run of a list.
+//! Each search reads the buffer from its beginning, which at this size is as fast as a tree.
 
 use std::ops::Range;
 
@@ -11,9 +11,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Score, digest_of, list};
 use crate::{ValueType, map::Sum};
 
-/// A collection is small up to so many elements and bytes of them. Both decide its counted bytes,
-/// so they are replicated state: a change needs a new feature level.
+/// The most elements of a small collection. Both limits decide its counted bytes, so they are
+/// replicated state: a change needs a new feature level.
 pub(super) const MAX_COUNT: u64 = 128;
+/// The most bytes of all elements of a small collection.
 pub(super) const MAX_BYTES: u64 = 2048;
 
 /// The members.
@@ -39,7 +40,7 @@ pub(super) fn sum_of(name: &[u8], score: Score) -> Sum {
     Sum { count: 1, items: 1, bytes: name.len() as u64, digest }
 }
 
-/// What puts the members in order, before their names.
+/// The sort key of a member. Names break ties.
 pub(super) fn order(name: &[u8], score: Score, has_scores: bool) -> u64 {
     if has_scores { score.order() } else { xxh3_64(name) }
 }
@@ -90,6 +91,7 @@ impl Packed {
         while take(&mut rest, self.has_scores).is_some_and(|(one, score)| place(one, score) < new) {
             after = rest.len();
         }
+        // Append the member, and rotate it in front of the `after` bytes that must follow it.
         let end = self.bytes.len();
         if self.has_scores {
             self.bytes.extend_from_slice(&score.sortable().to_le_bytes());

@@ -1,7 +1,7 @@
-//! Reads of collections.
+//! Reads of collections: a [`CollectionQuery`], its cost and its answer.
 //!
 //! A node answers most reads from a frozen copy, outside the state's lock. In a transaction, apply
-//! answers them.
+//! answers them. A *place* is an index from 0: a list index, or a rank in a sorted set.
 
 use std::{
     cmp::Ordering,
@@ -19,7 +19,7 @@ use crate::{
 
 /// What an element of an answer costs besides its bytes.
 const ANSWERED_BYTES: usize = 64;
-/// What a number takes at most.
+/// The most bytes of a number in an encoded answer: a flag and a varint.
 const NUMBER_BYTES: usize = 11;
 
 /// A part of a list or of a sorted set.
@@ -28,9 +28,9 @@ pub enum Span {
     /// From one place to another, both inclusive. Negative places count from the end: the last one
     /// is -1.
     Places(i64, i64),
-    /// Members with such scores.
+    /// The members of a sorted set between two scores.
     Scores(Bound<Score>, Bound<Score>),
-    /// Members with such names. All members must have the same score.
+    /// The members of a sorted set between two names (`BYLEX`). All must have the same score.
     Names(Bound<Bytes>, Bound<Bytes>),
 }
 
@@ -112,14 +112,15 @@ pub enum Wanted {
         /// The most elements to return.
         most: u64,
     },
-    /// The score of each of these members as a number, if it is one. In a set, all scores are 0.
+    /// For each member, its score in sortable form, or `None` if it is missing. In a set, all
+    /// scores are 0.
     Scores(Vec<Bytes>),
-    /// Those of these members that the set has.
+    /// The given members that the set contains.
     Members(Vec<Bytes>),
-    /// The values of these fields. For each field there is a number if it exists, but only the
-    /// present ones have an element. All other reads of a hash return whole fields, packed.
+    /// The values of these fields. `numbers` has 1 or `None` for each field, and `elements` has the
+    /// values of the existing fields. All other reads of a hash return whole fields, packed.
     Fields(Vec<Bytes>),
-    /// When each of these fields expires: nothing for a missing one, and -1 for one that stays.
+    /// When each of these fields expires: `None` for a missing field, and -1 for one without a TTL.
     Deadlines(Vec<Bytes>),
     /// The place of a member in the order of the scores, and its score.
     Rank {
@@ -128,7 +129,7 @@ pub enum Wanted {
         /// Whether to count from the highest score.
         backwards: bool,
     },
-    /// The places of equal elements in a list.
+    /// The places at which a list has an element (`LPOS`).
     Find {
         /// The element.
         element: Bytes,
@@ -139,7 +140,7 @@ pub enum Wanted {
         /// The most elements to compare.
         compared: u64,
     },
-    /// Any elements.
+    /// Random elements.
     Random {
         /// Decides which ones.
         seed: u64,
@@ -148,16 +149,17 @@ pub enum Wanted {
         /// Whether an element may be chosen several times.
         repeats: bool,
     },
-    /// Some members, in an order that never changes, and where to go on.
+    /// One page of a scan, in the order of the members' hashes. The first number of the result is
+    /// the next cursor, or 0 at the end.
     Scan {
-        /// Where to go on, from an earlier answer; 0 to begin.
+        /// The cursor from the previous page; 0 to begin.
         from: u64,
         /// About how many.
         count: u64,
     },
 }
 
-/// What an operation on a collection returns. Each has its own use of the numbers.
+/// The result of a read or a write of a collection. Each operation defines what its numbers mean.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CollectionResult {
     /// Counts, places, or the sortable form of scores.
@@ -182,7 +184,7 @@ impl CollectionResult {
         elements.sum::<usize>() + self.numbers.len() * size_of::<i64>()
     }
 
-    /// The same answer if it takes at most so many bytes of memory.
+    /// Returns the result, or `AnswerTooLarge` if it takes more than `most_bytes` of memory.
     fn within(self, most_bytes: usize) -> Result<Self, Rejection> {
         let lengths = self.elements.iter().map(|(element, _)| element.len());
         check_elements(lengths, self.numbers.len() * size_of::<i64>(), most_bytes)?;
@@ -205,7 +207,7 @@ pub struct QueryCost {
 }
 
 impl CollectionQuery {
-    /// Whether values of this type can be read so.
+    /// Whether the type supports this read.
     pub fn is_valid(&self) -> bool {
         let (is_list, is_sorted) =
             (self.value_type.is_list(), self.value_type == ValueType::SortedSet);
@@ -277,7 +279,7 @@ impl CollectionQuery {
         self.answer_at(METERED_LEVEL, elements, most_bytes)
     }
 
-    /// The same within a log entry, whose result depends on the feature level.
+    /// Like `answer`, within a log entry, whose result depends on the feature level.
     pub(crate) fn answer_at(
         &self,
         feature_level: u32,
@@ -291,7 +293,8 @@ impl CollectionQuery {
         }
         let len = elements.len();
         let fits = |count: usize| check(count.saturating_mul(ANSWERED_BYTES), most_bytes);
-        // No reply needs the deadlines of large fields, but the outcomes of release 0.5 have them.
+        // A large field stores its deadline apart from its bytes. No reply needs that deadline, but
+        // below `METERED_LEVEL` it is appended, because the outcomes of release 0.5 have it.
         let whole_of = (feature_level < METERED_LEVEL).then_some(elements);
         let result = match &self.wanted {
             Wanted::Count(span) => CollectionResult::number(span.of(elements, false).len()),
@@ -385,7 +388,8 @@ impl CollectionQuery {
         result.within(most_bytes)
     }
 
-    /// The same for a hash in one value, whose memory the answer shares. A scan returns all of it.
+    /// Answers the query for a hash that is packed into one value, whose memory the answer shares.
+    /// A scan returns the whole hash.
     ///
     /// # Errors
     /// As [`Self::answer`].
@@ -495,8 +499,8 @@ fn check(bytes: usize, most_bytes: usize) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// The same for elements of these lengths, and `besides` more bytes. A caller with the room of a
-/// transaction gets one large element on top.
+/// Like `check`, for elements of these lengths and `besides` more bytes. If `most_bytes` is at
+/// least the limit of a transaction, one large element does not count.
 fn check_elements(
     lengths: impl Iterator<Item = usize> + Clone,
     besides: usize,
@@ -534,7 +538,9 @@ fn deadlines(
     CollectionResult { numbers: names.iter().map(number).collect(), ..CollectionResult::default() }
 }
 
-/// Checks the size before it copies anything: an element may have come many times.
+/// Builds a result from the found elements. Checks the size before it copies anything, because an
+/// element may repeat. `stored` returns the allocation of the nth element, for sharing. With
+/// `whole_of`, large fields get their deadlines from that collection.
 fn elements_of(
     found: &[(&[u8], Score)],
     whole_of: Option<&Elements>,

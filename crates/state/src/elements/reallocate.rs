@@ -1,10 +1,11 @@
-//! Moves the elements of a tree to new allocations. See `keyspace::defragment`.
+//! Moves the elements of a large collection to new allocations, for `keyspace::defragment`.
 
 use super::{Element, Elements};
 use crate::keyspace::Moved;
 
 impl Elements {
-    /// Moves the element or the run at this place. Returns `false` if there is none.
+    /// Moves the member, or the run of a list, with the index `at`, and adds its old allocation to
+    /// `moved`. Returns `false` past the end.
     pub(crate) fn reallocate(&mut self, at: usize, moved: &mut Moved) -> bool {
         if self.value_type.is_list() {
             return self.list.reallocate(at).map(|(old, bytes)| moved.add(old, bytes)).is_some();

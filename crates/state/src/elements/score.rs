@@ -51,7 +51,8 @@ impl Score {
     }
 }
 
-/// A score that leaves a value free for the tag of an enum: that of the negative zero.
+/// A score with a niche for the tag of an enum. It stores the inverted bits, which are 0 only for
+/// -0.0, and no score is -0.0.
 #[derive(Clone, Copy)]
 pub(super) struct StoredScore(NonZeroI64);
 
@@ -67,7 +68,8 @@ impl From<StoredScore> for Score {
     }
 }
 
-/// Bits of negative floats grow as their value falls. This turns them round, and back.
+/// Converts the bits of a float into an integer with the same order, and back. The bits of negative
+/// floats grow as their value falls, so all but the sign are inverted.
 const fn flip(bits: i64) -> i64 {
     bits ^ ((bits >> 63) as u64 >> 1) as i64
 }

@@ -1,4 +1,5 @@
-//! What the record of a key says of its elements, and their counted bytes.
+//! The summary of a collection: its type, count, counted bytes and digest. The key's record stores
+//! the summary as its value. *Counted bytes* are the size that counts towards max memory.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -21,7 +22,7 @@ pub(super) fn element_bytes(value_type: ValueType) -> u64 {
     if value_type.has_scores() { SORTED_MEMBER_BYTES } else { ELEMENT_BYTES }
 }
 
-/// What the record of a key says of its elements. It is the record's value.
+/// The totals of a collection's elements, which the key's record stores as its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Summary {
     /// The type of the value.
@@ -57,7 +58,7 @@ impl Summary {
         if self.soonest.is_some() { buffer } else { &buffer[..Self::BYTES] }
     }
 
-    /// The summary in a record's value; `None` if the value is none.
+    /// Decodes a record's value; `None` if the value is not a summary.
     pub fn decode(value: &[u8]) -> Option<Self> {
         let number = |at: usize| value.get(at..)?.first_chunk().copied().map(u64::from_le_bytes);
         let soonest = match value.len() {
@@ -84,7 +85,8 @@ impl Summary {
         Self { value_type, count, counted, digest, soonest: None }
     }
 
-    /// The summary of the packed elements of a record; `None` if no record has such elements.
+    /// Computes the summary of the packed elements of a record. Returns `None` if they are damaged,
+    /// unsorted, duplicated or not small.
     pub(crate) fn of_packed(value_type: ValueType, mut rest: &[u8]) -> Option<Self> {
         let (has_scores, mut sum, mut places) = (value_type.has_scores(), Sum::default(), vec![]);
         while !rest.is_empty() {
@@ -104,19 +106,20 @@ impl Summary {
         Some(Self::of(value_type, sum)).filter(|summary| is_valid && summary.is_small())
     }
 
-    /// The same with more elements, which have so many bytes.
+    /// The summary after adding `count` elements with `bytes` bytes in total. The digest stays.
     pub(crate) fn plus(self, count: u64, bytes: u64) -> Self {
         let counted = self.counted + bytes + count * element_bytes(self.value_type);
         Self { count: self.count + count, counted, ..self }
     }
 
-    /// The same if one more field expires. The growth of the summary's encoding is counted, too.
+    /// The summary after one more field gets a TTL. The growth of the summary's encoding counts,
+    /// too.
     pub(crate) fn plus_deadline(self) -> Self {
         let counted = self.counted + Expiring::growth(self.soonest.is_none());
         Self { counted, soonest: self.soonest.or(Some(UnixMillis(0))), ..self }
     }
 
-    /// The same without an element of so many bytes.
+    /// The summary after removing one element of `bytes` bytes. The digest stays.
     pub(crate) fn minus_one(self, bytes: u64) -> Self {
         let counted = self.counted - bytes - element_bytes(self.value_type);
         Self { count: self.count - 1, counted, ..self }

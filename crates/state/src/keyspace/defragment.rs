@@ -8,20 +8,24 @@
 use super::{Keyspace, TreeGroup, Trees};
 use crate::{Garbage, Machine, ValueType, garbage::Dismantle};
 
-/// A slice ends after so many bytes. Each allocation counts [`STEP_BYTES`] more.
+/// A slice ends after this many bytes.
 const SLICE_BYTES: usize = 256 * 1024;
+/// Each visited allocation counts this many extra bytes towards the slice.
 const STEP_BYTES: usize = 1024;
-/// A record of more than so many of the allocator's pages has pages of its own.
+/// A record larger than this many pages of the allocator has pages of its own, and is not moved.
 const MAX_SHARED_PAGES: usize = 4;
 
-/// How far a pass has come.
+/// The cursor of a pass. A pass visits each keyspace, each of its partitions, and their keys in the
+/// order of the eviction queue.
 #[derive(Debug, Clone, Copy)]
 pub struct Defragmentation {
     page_bytes: usize,
     keyspace: u32,
+    /// The current partition; `None` for the undivided keys.
     trees: TreeGroup,
+    /// The order (number in the eviction queue) at which to continue.
     order: u64,
-    /// The place of the next element of that key.
+    /// The index of the next element, if that key is a large collection.
     place: usize,
     /// The history shares the records from this version on, and does not count them. A copy would
     /// take their memory twice.
@@ -68,7 +72,7 @@ impl Dismantle for Moved {
 
 impl Machine {
     /// Moves the next slice, and returns the old allocations; `None` at the end of the pass.
-    /// Another thread must free them. This one would use them again for the next slice.
+    /// Another thread must free them: this thread would reuse them for the next slice.
     pub fn defragment(&mut self, pass: &mut Defragmentation) -> Option<Garbage> {
         let (id, keyspace) = self.keyspaces.range_mut(pass.keyspace..).next()?;
         if *id != pass.keyspace {
@@ -86,7 +90,7 @@ impl Machine {
 }
 
 impl Keyspace {
-    /// `None` after the last key.
+    /// Fills the slice from one partition after another. Returns `None` after the last key.
     fn defragment(&mut self, pass: &mut Defragmentation, moved: &mut Moved) -> Option<()> {
         while self.trees(pass.trees).is_none()
             || self.edit(pass.trees, |trees| trees.defragment(pass, moved)).is_none()
@@ -100,7 +104,7 @@ impl Keyspace {
 }
 
 impl Trees {
-    /// `None` after the last key.
+    /// Moves keys until the slice is full. Returns `None` after the last key of these trees.
     fn defragment(&mut self, pass: &mut Defragmentation, moved: &mut Moved) -> Option<()> {
         while !moved.is_full() {
             let queues = [&self.lasting, &self.expiring];

@@ -1,10 +1,12 @@
 //! The partitions of a keyspace, and how its keys get there.
 //!
-//! Once a keyspace is divided, new keys go to their partitions. Each entry of the log transfers
-//! some of the older ones, as pointers with their orders and marks. Until then a lookup tries the
-//! undivided trees first. Orders are unique only within a partition.
+//! A *divided* keyspace has one set of [`Trees`] for each of its 256 partitions, so that each can
+//! move to another shard. New keys go to their partitions. Each log entry transfers some older keys
+//! from the undivided trees (`whole`), as pointers with their eviction orders and marks. Until then
+//! a lookup tries the undivided trees first. Orders are unique only within a partition.
 //!
-//! The keyspace keeps sums and first deadlines, so that a command does not visit 256 trees.
+//! The keyspace caches totals and earliest deadlines, so that a command does not visit 256 trees.
+//! Each pair of deadlines, and each `index` into one, is: 0 for keys, 1 for fields of hashes.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
@@ -16,23 +18,26 @@ use crate::{
     time::UnixMillis,
 };
 
-/// Which trees of a keyspace: those of a partition, or the undivided ones.
+/// A *place*: the trees of a partition, or `None` for the undivided trees.
 pub(crate) type TreeGroup = Option<u8>;
 
-/// The first deadline where there is none.
+/// The earliest deadline of trees that have no deadline.
 const NEVER: i64 = i64::MAX;
 
+/// The partitions of a divided keyspace, with cached totals.
 #[derive(Debug, Clone)]
 pub(super) struct Divided {
     /// A frozen copy shares all behind one pointer.
     partitions: Arc<[Partition]>,
+    /// The totals of all partitions, without the undivided keys.
     all: Sums,
-    /// Derived from the table of shards, and narrowed in a view: see [`Keyspace::scope`].
+    /// The partitions that this shard serves, or fewer in a view: see [`Keyspace::scope`].
     scope: PartitionSet,
+    /// The totals of the partitions in `scope`.
     in_scope: Sums,
     /// The least [`Partition::first`] of the scope.
     first: [i64; 2],
-    /// Derived from the table of shards: the partitions that are no hidden copies.
+    /// The partitions that this shard owns, also frozen ones. It excludes copies that still arrive.
     owned: PartitionSet,
 }
 
@@ -46,7 +51,7 @@ struct Partition {
     first: [i64; 2],
 }
 
-/// What some keys have together.
+/// The totals of a set of keys. The `expiring` fields count only keys with a deadline.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Sums {
     pub(super) keys: u64,
@@ -163,7 +168,7 @@ impl Keyspace {
         }
     }
 
-    /// Says which partitions of a divided keyspace are no hidden copies.
+    /// Sets the partitions of a divided keyspace that this shard owns.
     pub(crate) fn set_owned(&mut self, owned: PartitionSet) {
         self.divided.iter_mut().for_each(|divided| divided.owned = owned);
     }
@@ -185,7 +190,7 @@ impl Keyspace {
         }
     }
 
-    /// The keys of a partition, and their [counted bytes](Self::bytes_as_trees).
+    /// The number of keys of a partition, and their [counted bytes](Self::bytes_as_trees).
     pub(crate) fn counts_at(&self, place: TreeGroup) -> (u64, u64) {
         let Sums { keys, usage, .. } = self.trees(place).map(Sums::of).unwrap_or_default();
         (keys, usage.as_trees)
@@ -204,7 +209,7 @@ impl Keyspace {
         }
     }
 
-    /// Changes that.
+    /// Changes the arrival of a partition or of the whole keyspace.
     pub(crate) fn change_arrival(&mut self, place: TreeGroup, change: impl FnOnce(&mut Arrival)) {
         match place {
             None => change(&mut self.arrival),
@@ -245,7 +250,8 @@ impl Keyspace {
         Trees { next: self.whole.next, ..Trees::default() }
     }
 
-    /// Changes the trees at a place. Nothing else may change those of a partition.
+    /// Changes the trees at a place, and updates the cached totals and deadlines. So every change
+    /// of a partition's trees must go through here.
     #[inline]
     pub(crate) fn edit<T>(&mut self, place: TreeGroup, change: impl FnOnce(&mut Trees) -> T) -> T {
         let (Some(number), Some(divided)) = (place, &mut self.divided) else {
@@ -274,7 +280,7 @@ impl Keyspace {
         done
     }
 
-    /// Removes a partition's keys, and forgets all else of it.
+    /// Removes a partition's keys, and resets its eviction state and its arrival.
     pub(crate) fn discard_partition(&mut self, number: u8) {
         self.clear_partitions(PartitionSet::of(number));
         let new = self.new_trees();
@@ -287,7 +293,7 @@ impl Keyspace {
         Self {
             arrival: whole.arrival,
             whole,
-            // It has marks if the keyspace has.
+            // A move sends marks only if `wants_hints` is true. A cap of 0 keeps it true here.
             effective_cap: self.wants_hints().then_some(0),
             ..Self::new(&self.name, self.cap, self.policy, self.feature_level)
         }
@@ -301,7 +307,8 @@ impl Keyspace {
             .collect()
     }
 
-    /// Where the key of the scope with this number is, or that among the keys with a deadline.
+    /// The place of the `nth` key of the scope, counting the undivided keys first. With
+    /// `has_deadline`, only keys with a deadline count.
     pub(super) fn place_of_nth(&self, nth: u64, has_deadline: bool) -> TreeGroup {
         let whole = if has_deadline { self.whole.deadlines.len() } else { self.whole.map.len() };
         let (divided, mut left) = (self.divided.as_ref()?, nth.checked_sub(whole as u64)?);
@@ -317,7 +324,7 @@ impl Keyspace {
         self.first_due_in(0, clock)
     }
 
-    /// The same for the fields of hashes, in a record with the deadline of the field.
+    /// Like `first_due`, for fields. The record has the hash's key and the field's deadline.
     pub(crate) fn first_due_field(&self, clock: UnixMillis) -> Option<&Record> {
         self.first_due_in(1, clock)
     }

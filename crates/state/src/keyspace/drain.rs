@@ -1,7 +1,7 @@
-//! Takes a frozen copy of a keyspace apart while it is written somewhere.
+//! Consumes a frozen copy of a keyspace while a snapshot or a backup is written from it.
 //!
-//! A frozen copy retains every record that the state replaces. Taken apart, it retains only those
-//! that are still to be written.
+//! A frozen copy retains every record that the state replaces. The iterators here retain only the
+//! records that are still to be written.
 
 use super::{Keyspace, TreeGroup, Trees};
 use crate::{
@@ -10,11 +10,12 @@ use crate::{
     map::{Marks, Record},
 };
 
-/// What a snapshot has of the trees at one place.
+/// The content of one partition, or of the undivided keys, for a snapshot.
 pub(crate) struct Parts<R> {
     pub(crate) place: TreeGroup,
-    /// The records in key order, with their marks.
+    /// The records in key order, with their eviction marks.
     pub(crate) records: R,
+    /// The elements of the large collections.
     pub(crate) trees: Collections,
 }
 

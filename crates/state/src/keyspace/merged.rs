@@ -1,4 +1,4 @@
-//! The records of several maps, in key order.
+//! A double-ended iterator over the records of several maps in key order: a k-way merge.
 
 use std::{cmp::Reverse, collections::BinaryHeap, ops::Bound};
 
@@ -10,20 +10,22 @@ pub(super) enum Merged<'a> {
     Many(Box<Many<'a>>),
 }
 
-/// No key is in two of the maps.
+/// A merge of maps that have no key in common.
 pub(super) struct Many<'a> {
     maps: Vec<&'a RecordMap>,
     bounds: [Bound<Vec<u8>>; 2],
-    /// Each end begins when it is first asked.
+    /// Each end is built on its first use.
     front: Option<End<'a, Reverse<&'a [u8]>>>,
     back: Option<End<'a, &'a [u8]>>,
-    /// The last key from each end.
+    /// The last key returned from the front, and from the back. The ends stop where they meet.
     taken: [Option<&'a [u8]>; 2],
 }
 
 /// One end of all ranges. `K` puts the next key at the top of the heap.
 struct End<'a, K> {
+    /// For each map: its iterator, and its next record, whose key is in the heap.
     ranges: Vec<(Records<'a>, Option<&'a Record>)>,
+    /// The next key of each range, with the range's index.
     heap: BinaryHeap<(K, usize)>,
     step: fn(&mut Records<'a>) -> Option<&'a Record>,
     key: fn(&'a [u8]) -> K,
@@ -43,7 +45,7 @@ impl<'a, K: Ord> End<'a, K> {
         new
     }
 
-    /// Takes the waiting record of a range, and lets the next one wait.
+    /// Returns the next record of the range `at`, and puts its successor into the heap.
     fn advance(&mut self, at: usize) -> Option<&'a Record> {
         let (range, waiting) = &mut self.ranges[at];
         let next = (self.step)(range);

@@ -1,4 +1,9 @@
-//! The trees with the keys of a whole keyspace, or of one of its partitions.
+//! The keys of a whole keyspace, or of one of its partitions: indexed by name, by deadline and by
+//! eviction order. This file keeps these indexes consistent, and moves the hands of SIEVE.
+//!
+//! Each new key gets the next *order*, its number in an eviction queue. Each use raises the key's
+//! *mark*. A *hand* moves through the queue, lowers the marks, and stops at a key without one. The
+//! caller can *spare* keys, such as those of the current write, and the hand then skips them.
 
 use super::{Arrival, Keyspace, MARK_MAX, SURELY_SPARED, usage::Usage};
 use crate::{
@@ -32,15 +37,18 @@ pub(crate) struct Trees {
     pub(super) deadlines: DeadlineIndex,
     /// The hashes whose fields expire, by the first field to do so.
     pub(super) field_deadlines: DeadlineIndex,
+    /// The elements of the collections that are too large for their records.
     pub(super) collections: Collections,
+    /// The eviction queue of the keys without a deadline.
     pub(crate) lasting: Queue,
+    /// The eviction queue of the keys with a deadline.
     pub(crate) expiring: Queue,
     /// The order of the next new key.
     pub(crate) next: u64,
     /// Chooses the queue if both may give a victim. Each eviction adds the length of the expiring
     /// queue; when the sum reaches the length of both, the expiring queue gives the victim.
     pub(crate) turn: u64,
-    /// Only for a partition.
+    /// How a partition came to this shard. Unused in undivided trees.
     pub(crate) arrival: Arrival,
     pub(super) usage: Usage,
     pub(super) expiring_usage: Usage,
@@ -48,9 +56,11 @@ pub(crate) struct Trees {
     pub(super) released: u64,
 }
 
+/// An eviction queue.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Queue {
     pub(super) records: OrderQueue,
+    /// The order at which the next search for a victim starts.
     pub(crate) hand: u64,
 }
 
@@ -117,7 +127,7 @@ impl Trees {
         self.collections.get_mut(order)
     }
 
-    /// Moves these elements into their record if they are small, and all have come.
+    /// Packs a small collection into its record, once a snapshot has delivered all its elements.
     pub(crate) fn pack_if_complete(&mut self, order: u64) {
         let Some(((record, _), elements)) = self.by_order(order).zip(self.collections.get(order))
         else {
@@ -142,7 +152,8 @@ impl Trees {
             && trees == self.collections.len()
     }
 
-    /// Inserts a record from elsewhere. Returns `false` if its key or its order is taken.
+    /// Inserts a record from a snapshot or another shard. Returns `false` if its key or its order
+    /// is taken.
     pub(crate) fn restore(&mut self, record: Record, mark: u8) -> bool {
         let taken = self.map.get(record.key()).is_some() || self.by_order(record.order()).is_some();
         if !taken {
@@ -173,7 +184,8 @@ impl Trees {
         }
     }
 
-    /// Replaces the record with the same key and order, and raises its mark by `marks`.
+    /// Replaces the record with the same key and order, and raises its mark by `marks`. Returns the
+    /// old record. A key that gains or loses its deadline changes its queue.
     pub(super) fn replace(&mut self, record: Record, marks: u8) -> Record {
         let order = record.order();
         let expires = record.deadline().is_some();
@@ -230,7 +242,7 @@ impl Trees {
         Some((removed, mark, tree))
     }
 
-    /// Removes all keys at once, which count so many bytes. Freeing them takes a while.
+    /// Removes all keys at once, and returns them to be freed later. `bytes` is their counted size.
     pub(super) fn clear(&mut self, bytes: u64) -> Garbage {
         self.released = self.take_released() + bytes;
         let mut garbage = Garbage::default();
@@ -244,7 +256,7 @@ impl Trees {
         garbage
     }
 
-    /// So many spared keys the hand meets at most before it finds any other one.
+    /// The most spared keys that the hand can meet before it finds any other key.
     pub(super) fn most_spared(&self) -> usize {
         MAX_SPARED.min(self.map.len() * ROUNDS)
     }
@@ -346,7 +358,8 @@ impl Trees {
     }
 }
 
-/// The place of a hash in the index of the fields that expire.
+/// The entry of a hash in `field_deadlines`: a record with the key and the earliest deadline of a
+/// field. `None` if no field expires.
 fn first_field(record: &Record) -> Option<Record> {
     let first = record.summary()?.soonest?.0;
     Some(Record::new(record.key(), b"", ValueType::String, 0, Some(first), record.order()))

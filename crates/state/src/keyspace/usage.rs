@@ -5,11 +5,11 @@ use crate::{Summary, map::Record};
 
 /// About what a key takes in the map, the eviction queue and the ghost table.
 const INDEX_BYTES: u64 = 32;
-/// The same in the index of deadlines.
+/// About what a key takes in the index of deadlines.
 const DEADLINE_INDEX_BYTES: u64 = 12;
-/// What an element of a tree requests from the allocator besides its own bytes, and how much
-/// rounding its counted bytes include.
+/// What an element of a tree requests from the allocator besides its own bytes.
 const ELEMENT_HEAD_BYTES: u64 = 32;
+/// The allocator's rounding that the counted bytes of an element already include.
 const COUNTED_ROUNDING_BYTES: u64 = 16;
 
 /// The bytes of some keys.
@@ -59,7 +59,8 @@ pub(super) fn allocated(requested: usize, expires: bool, tree: Option<Summary>) 
     size_class(requested as u64) + indexes + tree.map_or(0, allocated_by_tree)
 }
 
-/// It takes all elements to have the same size, because a summary tells no more.
+/// Estimates the memory of a large collection. Assumes that all elements have the average size,
+/// because the summary has only totals.
 fn allocated_by_tree(summary: Summary) -> u64 {
     let average = summary.bytes().and_then(|bytes| bytes.checked_div(summary.count)).unwrap_or(0);
     let requested = ELEMENT_HEAD_BYTES + average;

@@ -1,5 +1,8 @@
 //! Which key of a keyspace is evicted next.
 //!
+//! Keys with and without a deadline have separate SIEVE queues, each with a *hand* that looks for a
+//! key without a *mark* of use. *Spared* keys, such as those of the current write, are skipped.
+//!
 //! In a divided keyspace, a partition gives the victim with a probability in proportion to its
 //! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
 
@@ -66,6 +69,7 @@ impl Keyspace {
         if !self.is_divided() {
             return self.whole.victim(needs_deadline, spared, MAX_SPARED);
         }
+        // The hash of the eviction counter is a random number that is the same on all nodes.
         let nth = hash(&self.evictions.to_le_bytes()).checked_rem(self.evictable())?;
         let (chosen, all) = (self.place_of_nth(nth, needs_deadline), self.places(self.scope()));
         // The others count only if all keys of the chosen one are spared.

@@ -17,8 +17,8 @@ struct DeadlineLeaf {
     records: Vec<Record>,
 }
 
-/// Deadline and key as one byte string with the same order. Separators need only the first
-/// `key_bytes` of the key.
+/// The search key of a record in the tree: its deadline and the first `key_bytes` of its key, as
+/// bytes that sort like `order`. Separators need only a prefix of the key.
 fn place(record: &Record, key_bytes: usize) -> Vec<u8> {
     let deadline = deadline(record) as u64 ^ 1 << 63;
     [&deadline.to_be_bytes()[..], &record.key()[..key_bytes]].concat()

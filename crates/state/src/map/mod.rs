@@ -18,7 +18,7 @@
 //! boundaries between leaves depend on the history, since a restored node inserts in order. So
 //! nothing outside this module may depend on them.
 //!
-//! This module imports nothing else from the crate. The rules for keys are in `keyspace`.
+//! The rules for keys are in `keyspace`.
 
 mod deadlines;
 mod orders;

@@ -1,4 +1,5 @@
-//! The eviction queue: records in order of their age, each with a mark.
+//! The eviction queue of SIEVE: records by their *order*, each with a mark. The order is a number
+//! that a key gets when it is created and then keeps, so lower orders are older.
 //!
 //! A mark is a counter from 0 to 3. A leaf stores the marks in two words, one with the low bits and
 //! one with the high bits. So a sweep can check and lower the marks of a whole leaf at once.
@@ -23,13 +24,14 @@ struct OrderLeaf {
     /// The marks: bit `i` of each word belongs to record `i`. Unused bits are 0.
     low: u64,
     high: u64,
+    /// The order of the first record.
     first: u64,
     /// Distance of each order from `first`; empty if the orders have no gaps, as in a new leaf.
     offsets: Vec<u32>,
     records: Vec<Record>,
 }
 
-/// The marks of a queue, which retain no records.
+/// The marks of a queue, without its records: each leaf that has a mark, and its former length.
 pub(crate) struct Marks(Vec<(OrderLeaf, usize)>);
 
 impl Marks {
@@ -148,6 +150,9 @@ impl OrderQueue {
         while budget > 0 {
             let (leaf, next) = self.0.leaf_and_next(hand);
             let start = leaf.find(hand).unwrap_or_else(|at| at);
+            // Bit masks over the leaf: `window` has the records from the hand on that the budget
+            // covers, `candidates` those without a mark, and `passed` those before the first
+            // candidate.
             let window =
                 below(leaf.records.len().min(start.saturating_add(budget))) & !below(start);
             let marked = leaf.low | leaf.high;
@@ -237,6 +242,7 @@ impl OrderLeaf {
         self.find_among(self.records.len(), order)
     }
 
+    /// `find` for a leaf of `len` records. The leaves of `Marks` have no records to count.
     fn find_among(&self, len: usize, order: u64) -> Result<usize, usize> {
         let Some(offset) = order.checked_sub(self.first) else {
             return Err(0);
@@ -268,6 +274,7 @@ impl OrderLeaf {
     fn add(&mut self, at: usize, record: Record, mark: u8) -> Option<Self> {
         let len = self.records.len();
         let order = record.order();
+        // Offsets have 32 bits, so a more distant order needs another leaf.
         let far =
             len > 0 && order.max(self.order(len - 1)) - order.min(self.first) > u64::from(u32::MAX);
         if len < LEAF_MAX && !far {

@@ -15,6 +15,7 @@ use triomphe::{Arc, ThinArc};
 
 use crate::{Summary, ValueType};
 
+// The bits of `Metadata::packed`.
 const KEY_BITS: u32 = 13;
 const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
 const DEADLINE_BIT: u64 = 1 << KEY_BITS;
@@ -23,7 +24,7 @@ const ORDER_SHIFT: u32 = KEY_BITS + 2;
 const ORDER_BITS: u32 = 48;
 /// The value is a [`Summary`].
 const ELEMENTS_BIT: u64 = 1 << 63;
-/// The elements follow that summary.
+/// Both bits together: the value is a summary, and the packed elements follow it.
 const PACKED_BITS: u64 = ELEMENTS_BIT | HASH_BIT;
 const DEADLINE_BYTES: usize = size_of::<i64>();
 
@@ -35,6 +36,7 @@ const ON_STACK: usize = 512;
 #[derive(Clone)]
 pub(crate) struct Record(ThinArc<Head, u8>);
 
+/// The header of a record's allocation. Its variant says what the bytes after it are.
 #[derive(Clone)]
 enum Head {
     /// The bytes are the deadline, the key and the value.
@@ -239,8 +241,9 @@ impl Record {
         self.shared().zip(other.shared()).is_some_and(|(own, other)| Arc::ptr_eq(own, other))
     }
 
-    /// The size of the record as one allocation. The usable memory follows it, and must be the same
-    /// as for the members of release 0.5, which share no value.
+    /// The size that the record would have as one allocation, also if its value is shared. The
+    /// usable memory depends on this, so it must agree with members of release 0.5, which share no
+    /// values.
     pub(crate) fn requested_bytes(&self) -> usize {
         Self::requested_for(self.own_bytes(), self.parts().0.key_start() > 0)
     }
@@ -251,7 +254,7 @@ impl Record {
         2 * size_of::<usize>() + size_of::<Head>() + deadline + own_bytes
     }
 
-    /// The same without packed elements.
+    /// This record without its packed elements.
     pub(crate) fn without_elements(self) -> Self {
         if self.kind() != PACKED_BITS {
             return self;
@@ -260,7 +263,7 @@ impl Record {
         Self::new(self.key(), self.value(), self.value_type(), version, deadline, self.order())
     }
 
-    /// The same in a new allocation.
+    /// A copy of this record in a new allocation.
     pub(crate) fn reallocated(&self) -> Self {
         let head = match self.shared() {
             Some(value) => Head::Shared(Arc::new(value.to_vec())),
@@ -269,6 +272,7 @@ impl Record {
         Self(ThinArc::from_header_and_slice(head, &self.0.slice))
     }
 
+    /// The value, and the packed elements if there are any.
     fn stored(&self) -> &[u8] {
         match &self.0.header.header {
             Head::Inline(metadata) => &self.0.slice[metadata.key_end()..],
@@ -276,6 +280,8 @@ impl Record {
         }
     }
 
+    /// 0 for a string, `HASH_BIT` for a packed hash, `ELEMENTS_BIT` for a collection with a
+    /// separate tree, and `PACKED_BITS` for a small collection.
     fn kind(&self) -> u64 {
         self.parts().0.packed.get() & PACKED_BITS
     }
@@ -307,7 +313,7 @@ impl Record {
         Some(i64::from_ne_bytes(bytes[..metadata.key_start()].try_into().ok()?))
     }
 
-    /// Its place in the [`OrderQueue`](super::OrderQueue).
+    /// The key's number in the [`OrderQueue`](super::OrderQueue). Older keys have lower numbers.
     pub(crate) fn order(&self) -> u64 {
         (self.parts().0.packed.get() & !ELEMENTS_BIT) >> ORDER_SHIFT
     }
@@ -345,6 +351,7 @@ impl Record {
         Content::Shared(self.shared().map_or_else(|| Arc::new(stored.to_vec()), Arc::clone))
     }
 
+    /// Whether both are the same allocation.
     pub(crate) fn is(&self, other: &Self) -> bool {
         std::ptr::eq(self.0.heap_ptr(), other.0.heap_ptr())
     }

@@ -1,14 +1,17 @@
-//! Items by their position: a B+tree without keys.
+//! A counted copy-on-write B+tree: it stores items by their position, and has no keys.
 //!
 //! Each inner node knows how many items are below each of its children. So an item is found by its
 //! position, or by a search if the items are sorted, and both take a few steps at any length. A
 //! clone is a cheap, frozen copy: later changes copy only the nodes on their path.
 //!
+//! An item can hold several *elements*: a list packs neighbouring elements into one item. The nodes
+//! count both, so an element is also found by its index.
+//!
 //! # Invariants
 //! 1. All leaves have the same depth. No node is empty.
 //! 2. A leaf has at most [`LEAF_MAX`] items, an inner node at most [`INNER_MAX`] children, and an
 //!    inner root at least two.
-//! 3. The [`Sum`] of each child is that of the items below it, and its landmark that of the first.
+//! 3. The [`Sum`] of each child covers the items below it, and its landmark is the first item's.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -19,27 +22,28 @@ use super::{
     shared::{Branch, divide},
 };
 
-/// A part of a sequence.
+/// A value that a sequence can store.
 pub(crate) trait Item: Clone {
     /// What the item adds to the sum of its sequence. It never changes.
     fn sum(&self) -> Sum;
 
-    /// An item with the same place in the order. The nodes above keep it, so it must not hold what
-    /// a change of the item replaces.
+    /// A substitute that sorts like this item. Inner nodes keep it for searches, so it must not
+    /// retain data that a change of the item replaces.
     fn landmark(&self) -> Self {
         self.clone()
     }
 }
 
-/// What some items have together.
+/// The totals of some items, such as those of a subtree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Sum {
+    /// The number of items.
     pub(crate) count: usize,
-    /// How many smaller parts they have.
+    /// The number of elements in these items.
     pub(crate) items: usize,
     /// The bytes of their values.
     pub(crate) bytes: u64,
-    /// Shows differences. It does not depend on the order.
+    /// The wrapping sum of their hashes, which does not depend on their order.
     pub(crate) digest: u64,
 }
 
@@ -59,7 +63,7 @@ impl Sum {
     }
 }
 
-/// The items.
+/// The tree. A clone is a cheap, frozen copy.
 #[derive(Clone)]
 pub(crate) struct Sequence<T> {
     root: Option<Arc<Node<T>>>,
@@ -83,11 +87,11 @@ struct Child<T> {
     node: Arc<Node<T>>,
 }
 
-/// A part of a sequence, beside another copy of it.
+/// A range of a sequence, in a comparison with another copy: see [`Sequence::stretches`].
 pub(crate) enum Stretch<'a, T> {
-    /// Both have the node at this address, whose items have so many parts.
+    /// A subtree that both copies share: its address, and the number of its elements.
     Shared(usize, usize),
-    /// An item in a leaf that the other one does not have.
+    /// An item in a leaf that the other copy does not share.
     Own(&'a T),
 }
 
@@ -138,7 +142,8 @@ impl<T: Item> Sequence<T> {
         if at < self.len() { self.leaf_from(at).first() } else { None }
     }
 
-    /// The position of the item with the part at this place, and the place of the part in the item.
+    /// Finds the element with index `at`. Returns the position of its item, and its index in that
+    /// item.
     pub(crate) fn place_of_item(&self, mut at: usize) -> Option<(usize, usize)> {
         let (mut node, mut before) = (&**self.root.as_ref()?, 0);
         loop {
@@ -162,7 +167,7 @@ impl<T: Item> Sequence<T> {
         }
     }
 
-    /// How many parts the items before a position have.
+    /// The number of elements in the items before position `at`.
     pub(crate) fn items_before(&self, mut at: usize) -> usize {
         let Some(root) = &self.root else { return 0 };
         let (mut node, mut before) = (&**root, 0);
@@ -234,7 +239,8 @@ impl<T: Item> Sequence<T> {
         self.range(0..self.len())
     }
 
-    /// This sequence and a later copy of it, each in its order.
+    /// Compares this sequence with a later copy of it. Returns the stretches of each, in order, and
+    /// reads no item that both share.
     pub(crate) fn stretches<'a>(
         &'a self,
         later: &'a Self,
@@ -334,8 +340,8 @@ impl<T: Item> Sequence<T> {
         Some(removed)
     }
 
-    /// Removes the items at these positions. Returns a copy from before if so many go that the
-    /// caller should free them elsewhere.
+    /// Removes the items at these positions. If they are more than one leaf holds, returns a frozen
+    /// copy from before the removal, so that the caller can free them in the background.
     pub(crate) fn remove_range(&mut self, places: Range<usize>) -> Option<Self> {
         let end = places.end.min(self.len());
         let start = places.start.min(end);
@@ -350,8 +356,8 @@ impl<T: Item> Sequence<T> {
         before
     }
 
-    /// Removes those items of a sorted sequence that are in `gone`, which has the same `order`. The
-    /// cost grows with their number, not with that of all searches.
+    /// Removes the items that `gone` names from a sorted sequence. `gone` must be sorted by the
+    /// same `order`. One pass through the tree replaces a search for each item.
     pub(crate) fn remove_all<K>(&mut self, gone: &[K], order: impl Fn(&K, &T) -> Ordering + Copy) {
         if let Some(root) = &mut self.root {
             let removed = own(root, &mut self.copied).remove_all(gone, order, &mut self.copied);
@@ -360,12 +366,12 @@ impl<T: Item> Sequence<T> {
         }
     }
 
-    /// Takes it apart, leaf by leaf. Nodes that a frozen copy shares stay with the copy.
+    /// Passes the items of each leaf to `free`. Nodes that a frozen copy shares stay with the copy.
     pub(crate) fn dismantle(self, free: &mut dyn FnMut(Vec<T>)) {
         self.root.into_iter().for_each(|root| dismantle(root, free));
     }
 
-    /// Restores the invariants of the root.
+    /// Removes a root that is empty or has a single child.
     fn settle(&mut self) {
         while let Some(root) = &self.root {
             self.root = match &**root {
@@ -400,8 +406,8 @@ impl<T: Item> Sequence<T> {
         }
     }
 
-    /// The largest subtree that begins at the first of these positions and has no others: its
-    /// length and its sum. Within a leaf, only the length of what it has of them.
+    /// The length and the sum of the largest subtree that begins at `places.start` and lies within
+    /// `places`. If there is none, the number of these positions in the first leaf, without a sum.
     pub(crate) fn part(&self, places: Range<usize>) -> (usize, Option<Sum>) {
         let (mut at, most) = (places.start, places.len());
         let Some(root) = &self.root else { return (0, None) };
@@ -435,8 +441,8 @@ impl<T: Item> Sequence<T> {
     }
 }
 
-/// The child with a position, which becomes the position in that child. The end belongs to the last
-/// child.
+/// The index of the child that has position `at`. Makes `at` relative to that child. The position
+/// after the last item belongs to the last child.
 fn child_of<T>(children: &[Child<T>], at: &mut usize) -> usize {
     for (place, child) in children.iter().enumerate() {
         if *at < child.sum.count {
@@ -653,15 +659,15 @@ impl<T: Item> Node<T> {
     }
 }
 
-/// Returns memory that a node has not needed for a while.
+/// Frees the spare capacity of a node that uses less than half of it.
 fn shrink<T>(items: &mut Vec<T>) {
     if items.capacity() > 2 * items.len() + 8 {
         items.shrink_to(items.len() + 4);
     }
 }
 
-/// Where to cut a full node, for a new item at `at`. Items that are added at one end leave full
-/// nodes behind.
+/// Where to split a full node of `most` items, for a new item at `at`. An insertion at either end
+/// splits there, so pushes leave full nodes behind.
 fn cut(at: usize, most: usize) -> usize {
     match at {
         0 => 0,

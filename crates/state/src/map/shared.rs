@@ -1,4 +1,5 @@
-//! What two frozen copies of a tree have in common.
+//! Compares two frozen copies of a copy-on-write tree: finds the subtrees that they share, and
+//! pairs their other items.
 //!
 //! A change copies only the nodes on its path. So two copies differ only where their pointers
 //! differ, and the cost of a comparison grows with the changes between them.
@@ -15,10 +16,11 @@ pub(super) trait Branch: Copy {
     fn address(self) -> usize;
 }
 
-/// A node, and whether the other tree has it, too. If not, it is a leaf.
+/// A node, and whether the other tree shares it. A node that is not shared is a leaf.
 pub(super) type Marked<N> = (N, bool);
 
-/// Divides two trees into shared nodes and leaves of their own, in the order of their items.
+/// Divides each of two trees into shared subtrees and unshared leaves, in the order of their items.
+/// Descends both trees level by level, and expands only the nodes that the other tree lacks.
 pub(super) fn divide<N: Branch>(roots: [Option<N>; 2]) -> [Vec<Marked<N>>; 2] {
     let height = |root| std::iter::successors(root, |node: &N| node.branches().next()).count();
     let heights = roots.map(height);
@@ -49,7 +51,7 @@ pub(super) fn divide<N: Branch>(roots: [Option<N>; 2]) -> [Vec<Marked<N>>; 2] {
     rows
 }
 
-/// Pairs the items of two sorted rows that have the same place in the order.
+/// Joins two sorted iterators. Equal items form a pair, and any other item is paired with `None`.
 pub(crate) fn pairs<T>(
     old: impl Iterator<Item = T>,
     new: impl Iterator<Item = T>,

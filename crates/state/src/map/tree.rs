@@ -1,4 +1,5 @@
-//! The B+tree behind the three collections. Nodes are shared and copied on write.
+//! The copy-on-write B+tree behind `RecordMap`, `DeadlineIndex` and `OrderQueue`. A clone is a
+//! *frozen copy*: it shares all nodes, and later writes copy the nodes on their path.
 //!
 //! # Invariants
 //! 1. All leaves have the same depth.
@@ -170,7 +171,8 @@ impl<L: Leaf> Tree<L> {
         removed
     }
 
-    /// Frees it leaf by leaf, and calls `rest` after each. Nodes that a frozen copy shares stay.
+    /// Frees the tree node by node, and calls `rest` after each, so that the caller can throttle.
+    /// Nodes that a frozen copy shares stay.
     pub(super) fn dismantle(self, rest: &mut dyn FnMut()) {
         dismantle(self.root, rest);
     }
@@ -200,7 +202,7 @@ impl<L: Leaf> Tree<L> {
         Range::new(self.end(false), self.end(true))
     }
 
-    /// The leaves of this tree and of a later copy of it that the other one does not share.
+    /// For this tree and for a later copy of it, the leaves that the other tree does not share.
     pub(super) fn own_leaves<'a>(&'a self, later: &'a Self) -> [impl Iterator<Item = &'a L>; 2] {
         divide([Some(&*self.root), Some(&*later.root)]).map(|nodes| {
             nodes.into_iter().filter_map(|node| match node {
@@ -229,9 +231,9 @@ impl<L: Leaf> Tree<L> {
     /// Any record, each with the same probability: a leaf and a position in it. `random` returns a
     /// number below its argument.
     ///
-    /// A random walk from the root would prefer the records of nodes with few items. So below the
-    /// root, it chooses among all places that a node has for items, and begins again at an empty
-    /// one. Each record then has as many places against it as any other.
+    /// A random walk from the root would prefer the records of sparse nodes. So below the root, the
+    /// walk chooses among all slots of a full node, and restarts if the slot is empty (rejection
+    /// sampling).
     pub(super) fn any(&self, mut random: impl FnMut(usize) -> usize) -> Option<(&L, usize)> {
         if self.len == 0 {
             return None;
@@ -384,6 +386,7 @@ fn own<'a, L: Leaf>(node: &'a mut Arc<Node<L>>, copied: &mut usize) -> &'a mut N
     Arc::make_mut(node)
 }
 
+/// The separator and the new right neighbour of a node that had to split.
 type Split<L> = Option<(Separator<L>, Arc<Node<L>>)>;
 
 /// Inserts a record below `node`. Returns the new right neighbour if `node` had to split.

@@ -1,4 +1,7 @@
 //! Batches: independent operations that take effect one after another.
+//!
+//! A batch holds operations on keys, and small transactions. Each has its own outcome, and a
+//! rejected one does not undo the others.
 
 use super::{
     Group,
@@ -24,6 +27,7 @@ impl<'a> Group<'a> for row::Batch<'a> {
 
     fn level(&self) -> u32 {
         let level = |one: &Operation| match one {
+            // Batches hold transactions from feature level 3 on.
             Operation::Txn(_) => 3,
             one => one.level(),
         };
@@ -111,6 +115,7 @@ impl<'a> Group<'a> for row::Batch<'a> {
         let mut operations = Vec::with_capacity(count.min(MAX_BATCH_OPERATIONS));
         for _ in 0..count {
             let number = reader.u8()?;
+            // A transaction with a hashed read set cannot be part of a batch.
             operations.push(match row::Txn::NUMBERS[..DEPENDENT].contains(&number) {
                 true => row::Txn::get(reader, row::Txn::form_of(number))?,
                 false => get_on_keys(reader, number)?,
@@ -120,13 +125,13 @@ impl<'a> Group<'a> for row::Batch<'a> {
     }
 
     fn expected_outcome(&self) -> fn(&Outcome) -> bool {
-        // The outcomes of its operations are expected instead.
+        // Callers check the outcome of each operation instead.
         |_| false
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
-        // If the elements that one operation takes are too large for the answer, the operations
-        // after it must wait until it runs again.
+        // After an `AnswerTooLarge`, all later operations get that rejection too. So they keep
+        // their order when the caller sends the operation again with a higher limit.
         let mut stopped = None;
         let outcomes = self.operations.iter().map(|operation| {
             let done = match &stopped {

@@ -1,4 +1,8 @@
-//! Operations on what the cluster has agreed on: its revision, its members and their abilities.
+//! Operations on cluster-wide state: the revision, the usable memory (`budget`), the value limit,
+//! the surcharge for the allocator's rounding, the watch history, the feature level, the opening
+//! for client writes, and the members' boot records.
+//!
+//! The variants of [`Operation`] say what each does. `hash` is the entry's part of the state hash.
 
 use super::{Alone, AloneFacts};
 use crate::{
@@ -177,7 +181,9 @@ impl<'a> Alone<'a> for row::RaiseLevel<'a> {
         let (Context { machine, hash, .. }, level) = (context, *self.level);
         if level > machine.feature_level {
             assert!(level <= highest_level(), "feature level {level} is newer than this release");
-            // Below that level, the floors depend on the snapshot that a node has loaded.
+            // A floor is the last change of a keyspace that the history has dropped. Below
+            // `FLOORS_LEVEL`, floors depend on the snapshot that a node has loaded, so all nodes
+            // reset them here.
             if machine.feature_level < FLOORS_LEVEL {
                 machine.history.reset_floors();
             }

@@ -1,6 +1,12 @@
 //! Operations on the elements of sets, sorted sets, lists and streams: Edit and Take.
 //!
-//! [`Edit`] and [`Take`] say what happens to the elements.
+//! [`Edit`] and [`Take`] change the elements themselves. This file adds the work around that: it
+//! checks the type, frees memory for the growth, and charges the write's meter. Each `forecast`
+//! states the worst case of its `apply`, so that a transaction knows whether it may have to roll
+//! back.
+//!
+//! A small collection is *packed* into its record, and a larger one is a tree. A list stores
+//! neighbouring elements in immutable *runs*, so an edit copies the runs that it changes.
 
 use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
@@ -20,8 +26,8 @@ use crate::{
 };
 
 impl Operation {
-    /// The same operation, with room for so many bytes of the elements that it takes; `None` if it
-    /// has that already.
+    /// A copy of a Take that may return `bytes` of elements; `None` if its limit is that high
+    /// already, or for another operation.
     pub fn with_room(&self, bytes: usize) -> Option<Self> {
         let Self::Take { key, value_type, take } = self else { return None };
         let most_bytes = bytes as u64;
@@ -97,7 +103,7 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         } else {
             0
         });
-        // A sum of scores may be no number.
+        // A sum of scores may be NaN, which is rejected.
         forecast.may_refuse |=
             matches!(edit, Edit::Increment { .. }) || !forecast.suits(key, found, *value_type);
         forecast.keep(key, Kept::New(*value_type));
@@ -110,7 +116,8 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         check_type(value_type, current.as_ref())?;
         let before = current.as_ref().and_then(|record| change.keyspace.elements(record));
         let summary = before.as_ref().map_or(Summary::empty(value_type), |all| all.summary());
-        // Only a rollback keeps the old runs.
+        // The runs that the edit rewrites count as a copy only in a transaction, which keeps the
+        // old runs for a rollback.
         let kept = before.as_deref().filter(|_| change.meter.is_in_txn());
         if let Some(bytes) = kept.and_then(|list| edit.scattered_bytes(list)) {
             let whole = summary.bytes().unwrap_or(0);
@@ -121,7 +128,8 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
             let (count, bytes) = edit.growth(before.as_deref(), search);
             change.keyspace.bytes_with(key, &summary.plus(count, bytes)) - counted_before
         };
-        // Mostly there is so much room that the members need not be searched for.
+        // First try an upper bound of the growth. Only if that does not fit, search for the members
+        // that exist already.
         if !change.has_room_to_grow(growth(false), counted_before) {
             let growth = growth(true);
             change.make_room_to_grow(growth, counted_before, current.as_ref())?;
@@ -133,6 +141,7 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
             _ => None,
         };
         change.meter.count_run(current.as_ref(), index);
+        // A splice may only reorder elements, which the summary would not show as a change.
         let reorders = current.is_some() && matches!(edit, Edit::Splice { .. });
         change.change_elements(key, value_type, current, reorders, |elements| edit.apply(elements))
     }
@@ -197,6 +206,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
     }
 
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
+        // The effect of a move to another list is not predicted.
         let Take { most_bytes, to: None, .. } = self.take else {
             forecast.is_open = true;
             return;
@@ -218,6 +228,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         check_type(value_type, source.as_ref())?;
         change.meter.count_run(source.as_ref(), None);
         let Some((to, end)) = &take.to else {
+            // When apply repeats an optimistic transaction, nobody needs the taken elements.
             let pass = change.pass;
             let taken = |elements: &mut Elements| match pass {
                 Pass::Only | Pass::First => take.apply(elements),
@@ -231,6 +242,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         let target = change.current(to);
         check_type(ValueType::List, target.as_ref())?;
         change.meter.count_run(target.as_ref(), None);
+        // A move within one list rotates it, and needs no memory.
         if key == to {
             return change.change_elements(key, value_type, Some(source), true, |elements| {
                 let large = take.large_element(elements);
@@ -240,13 +252,14 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
             });
         }
         if change.keyspace.counts_packed() {
-            // Making room may evict the other list, and a new one takes room again.
+            // The first round may evict the target. The second one then frees memory for a new
+            // list.
             for _ in 0..1 + usize::from(target.is_some()) {
                 let growth = growth_of_move(change.keyspace, &source, take, to);
                 change.make_room_to_grow(growth, 0, Some(&source))?;
             }
         } else if target.is_none() {
-            // The element itself takes no further room.
+            // The element only changes lists, so just the new key needs memory.
             let growth = Keyspace::counted(to.len() + Summary::BYTES) + Elements::LEAST_BYTES;
             change.make_room_to_grow(growth, 0, Some(&source))?;
         }
@@ -269,8 +282,8 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
     }
 }
 
-/// By how many counted bytes two lists grow if an element moves from one to the other. It may leave
-/// a packed list, or make a tree of one.
+/// By how many counted bytes two lists grow if an element moves from one to the other. Elements
+/// count less in a packed list, and the move may turn the target into a tree.
 fn growth_of_move(keyspace: &Keyspace, source: &Record, take: &Take, to: &[u8]) -> u64 {
     let Some(list) = keyspace.elements(source) else { return 0 };
     let place = if take.from == Some(End::Last) { list.len() - 1 } else { 0 };

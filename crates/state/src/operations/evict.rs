@@ -1,4 +1,5 @@
-//! Evict: see [`early_eviction`](crate::early_eviction).
+//! Evict: removes one slice of keys before a large write, so that no single entry evicts very many.
+//! [`early_eviction`](crate::early_eviction) plans these operations.
 
 use super::{Alone, AloneFacts};
 use crate::{
@@ -44,6 +45,8 @@ impl<'a> Alone<'a> for row::Evict<'a> {
         Ok(Operation::Evict { keyspace, free, spared })
     }
 
+    /// Removes up to [`EVICTION_SLICE`] keys, until `free` bytes below the cap are free. Returns
+    /// the number of removed keys if another slice is needed, else `Done`.
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let (Context { machine, hash, .. }, id) = (context, *self.keyspace);
         let is_served = machine.visible(id).is_some_and(|all| all.standing == Standing::Served);
@@ -52,6 +55,7 @@ impl<'a> Alone<'a> for row::Evict<'a> {
         let is_spared = |record: &Record| {
             self.spared.binary_search(&(hash_of_key(id, record.key()) as u32)).is_ok()
         };
+        // "default" and the numbered databases share one cap, and evict as a group.
         if machine.is_in_group(id) {
             let demand =
                 Demand { bytes: fill.bytes.saturating_sub(goal), removals: EVICTION_SLICE };
@@ -59,7 +63,9 @@ impl<'a> Alone<'a> for row::Evict<'a> {
         } else {
             let mut change = machine.change(id, 0, hash)?;
             loop {
-                // Each removal takes a revision, and frees at least the overhead of a key.
+                // `shrink` takes a size, not a number of keys. Each removal takes one revision, and
+                // frees at least the overhead of a key. So the size `to` needs at most `left`
+                // removals.
                 let left = (before + EVICTION_SLICE as u64).saturating_sub(*change.revision);
                 let bytes = change.keyspace.bytes();
                 let to = goal.max(bytes.saturating_sub(left * ENTRY_OVERHEAD_BYTES));

@@ -1,4 +1,8 @@
-//! Operations on hashes. A small hash is one value, and a large one has a collection of its fields.
+//! EditHash: sets, deletes or increments fields of a hash, or changes their TTLs.
+//!
+//! A small hash is *packed* into one value, which each edit copies. A hash that outgrows that
+//! value, or gets a field with a TTL, becomes a *large* hash: a tree of [`Elements`], one for each
+//! field. Only the record of a large hash has a summary.
 
 use bytes::Bytes;
 
@@ -53,8 +57,8 @@ pub enum HashEdit {
         /// The number to add.
         delta: i64,
     },
-    /// Sets fields with their time to live. Without a value, a field keeps its own, and a missing
-    /// one stays missing. From feature level 3 on.
+    /// Sets fields with their time to live: name, value, TTL. Without a value, only the TTL of an
+    /// existing field changes. From feature level 3 on.
     Put(Vec<(Bytes, Option<Bytes>, Ttl)>),
 }
 
@@ -171,14 +175,15 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
         forecast.copy(edit.retimed().count(), size);
         let packed = found.filter(|found| found.summary().is_none());
         let packed = packed.map_or(&b""[..], Record::value);
-        // With its new fields, it may get elements.
+        // A packed hash may become a tree, where each field counts more bytes.
         let most = packed.len().min(MAX_PACKED_HASH_BYTES) as u64;
         forecast.growth += most * (1 + ELEMENT_BYTES as u64 / LEAST_FIELD_BYTES);
         forecast.largest = forecast.largest.max(size);
         let is_allowed = match edit {
             HashEdit::Set { .. } | HashEdit::Delete(_) | HashEdit::Put(_) => {
                 if let HashEdit::Put(_) = edit {
-                    // The places of the first deadline take about as much as a collection.
+                    // The first field with a TTL adds indexes, which take about as much as a
+                    // collection.
                     forecast.growth += 2 * Elements::LEAST_BYTES;
                     forecast.create(2 * Elements::LEAST_BYTES as usize);
                 }
@@ -203,6 +208,7 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
 }
 
 impl Change<'_> {
+    /// Applies an edit to a hash in either representation, or to a missing key.
     fn edit_hash(&mut self, key: &[u8], edit: &HashEdit) -> Result<Outcome, Rejection> {
         let current = self.current(key);
         check_type(ValueType::Hash, current.as_ref())?;
@@ -223,7 +229,7 @@ impl Change<'_> {
             Some(fields) if fields.is_empty() => {
                 self.delete(key, true);
             }
-            // Each edit would copy it, and the history of changes would keep all copies.
+            // Each edit would copy such a long value, and the history would keep all copies.
             Some(fields)
                 if self.has_large_hashes()
                     && (fields.len() > MAX_PACKED_HASH_BYTES || !fits(&fields)) =>
@@ -269,8 +275,8 @@ impl Change<'_> {
         Ok(Outcome::HashEdited { result })
     }
 
-    /// Sets fields of a small hash with their time to live. If one expires, the hash needs
-    /// elements.
+    /// Applies a [`HashEdit::Put`] to a packed or missing hash. The result is a large hash if a
+    /// field has a TTL, or if the fields no longer fit into one value.
     fn put_fields(
         &mut self,
         key: &[u8],
@@ -284,6 +290,7 @@ impl Change<'_> {
         let packed = fields.pack_hash().filter(|packed| packed.len() <= MAX_PACKED_HASH_BYTES);
         let deadline = current.and_then(Record::deadline).map(UnixMillis);
         match packed {
+            // Nothing has changed.
             _ if fields.summary() == before => {}
             _ if fields.is_empty() => {
                 self.delete(key, true);
@@ -299,7 +306,7 @@ impl Change<'_> {
         Ok(Outcome::HashEdited { result })
     }
 
-    /// Gives a hash elements, because it has outgrown one value.
+    /// Stores packed `fields` as a large hash, because they have outgrown one value.
     fn enlarge_hash(
         &mut self,
         key: &[u8],
@@ -321,7 +328,8 @@ impl HashEdit {
         fields.iter().filter(|(_, value, _)| value.is_none()).map(|(name, ..)| name)
     }
 
-    /// A small field has its deadline in its element, so a new TTL copies the field.
+    /// Charges the meter for the fields that only get a new TTL. A small field has its deadline in
+    /// its element, so a new TTL copies the field.
     fn count_retimed(
         &self,
         key: &[u8],

@@ -1,4 +1,8 @@
-//! Operations on whole keyspaces, and on the memory that they share.
+//! Operations on whole keyspaces: create, configure and drop them, set the total max memory, and
+//! delete all keys with a prefix, one slice at a time.
+//!
+//! A *cap* is a max memory in bytes, and 0 means none. The caps of keyspaces must fit into the
+//! total, and "default" (id 0) gets the rest.
 
 use std::ops::Bound;
 
@@ -36,7 +40,7 @@ const EVICT: u8 = 4;
 /// A keyspace with this cap can be created in a full cache, at the cost of at most one key of each
 /// keyspace without a cap. [`Operation::SetKeyspace`] can then evict keys for a real cap.
 pub const PLACEHOLDER_CAP: u64 = 1;
-/// Below this feature level, such a keyspace needs a free byte.
+/// From this feature level on, creating a keyspace with [`PLACEHOLDER_CAP`] may evict keys.
 const PLACEHOLDER_LEVEL: u32 = 5;
 /// From this feature level on, each drop takes a revision, so that a backup can stop before it.
 pub const DROP_REVISION_LEVEL: u32 = 6;
@@ -73,6 +77,7 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
         }
         machine.check_creation(self.name)?;
         let id = machine.next_keyspace;
+        // A keyspace with the name of a used numbered database takes over its keys.
         if let Some(used) = database_id(self.name).filter(|id| machine.keyspaces.contains_key(id)) {
             cap = machine.adopt_database(used, id, cap, *self.policy)?;
         } else {
@@ -271,9 +276,10 @@ impl<'a> Alone<'a> for row::DeleteSliceOf<'a> {
     }
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
-        // Only a survivor can have forgotten that the keyspace is spread.
+        // The keyspace must be spread. Only a recovered cluster can have forgotten that.
         context.machine.partition_map(context.keyspace).ok_or(Rejection::OutOfStep)?;
         let mut change = context.change()?;
+        // The scope is the set of partitions that the deletion sees.
         let served = change.keyspace.scope();
         change.keyspace.set_scope(served & *self.partitions);
         let outcome = change.delete_slice(self.prefix, self.after, *self.up_to);
@@ -302,14 +308,14 @@ fn check_slice(prefix: &[u8], after: &[u8]) -> Result<()> {
 }
 
 impl Change<'_> {
-    /// Ends the right to fill a key, if the key is in the scope.
+    /// Ends the fill lease of a key, if the key's partition is in the keyspace's scope.
     fn end_fill_in_scope(&mut self, key: &[u8]) {
         if self.keyspace.scope().has(partition(key)) {
             self.claims.end_fill(self.id, key);
         }
     }
 
-    /// Deletes one slice of the keys with a prefix, and ends the rights to fill such keys. All
+    /// Deletes one slice of the keys with a prefix, and ends the fill leases of such keys. All
     /// deletions share one revision.
     fn delete_slice(&mut self, prefix: &[u8], after: &[u8], up_to: u64) -> Outcome {
         let up_to = if up_to == 0 { *self.revision } else { up_to };
@@ -327,6 +333,8 @@ impl Change<'_> {
             self.keyspace.range(start, end).take(DELETE_SLICE).cloned().collect();
         let fills = self.claims.fills(self.id, prefix, start).take(DELETE_SLICE);
         let fills: Vec<Bytes> = fills.map(Bytes::copy_from_slice).collect();
+        // The slice ends where the first of the two lists is full. `next` is the cursor for the
+        // next slice, or `None` after the last one.
         let last = DELETE_SLICE - 1;
         let next = looked.get(last).map(Record::key).into_iter();
         let next = next.chain(fills.get(last).map(|key| &key[..])).min();
@@ -349,14 +357,15 @@ impl Change<'_> {
         Outcome::SliceDeleted { deleted, next, up_to }
     }
 
-    /// Whether all keys should go at once. Watches report few keys one by one.
+    /// Whether a flush should drop all keys at once, which ends the keyspace's watches. Up to one
+    /// slice of keys is deleted one by one instead, so that watches can report each key.
     fn can_clear(&self) -> bool {
         self.feature_level >= 3
             && self.keyspace.keys_in_scope() > DELETE_SLICE as u64
             && self.claims.fills(self.id, b"", Bound::Unbounded).nth(DELETE_SLICE).is_none()
     }
 
-    /// Deletes all keys, and ends the rights to fill them. Returns how many keys there were.
+    /// Deletes all keys in the scope, and ends their fill leases. Returns the number of live keys.
     fn clear(&mut self) -> u64 {
         let fills = self.claims.fills(self.id, b"", Bound::Unbounded);
         let fills: Vec<Bytes> = fills.map(Bytes::copy_from_slice).collect();
@@ -376,6 +385,7 @@ impl Change<'_> {
 }
 
 impl Machine {
+    /// Adds a keyspace's cap and policy to the state hash.
     fn hash_keyspace(&self, id: u32, hash: &mut EntryHash) {
         let Some(keyspace) = self.keyspaces.get(&id) else { return };
         let mut what = keyspace.cap.to_le_bytes().to_vec();

@@ -1,4 +1,9 @@
-//! Operations on claims: locks, and the right to fill a key.
+//! Operations that acquire, renew and release *claims*: lock leases, and fill leases for stampede
+//! protection.
+//!
+//! A claim has a deadline and a fencing token, which is the revision that created it. A key has at
+//! most one fill lease. A lock has a queue of claims, and the oldest live one holds it. `settle`
+//! removes the expired claims at the front of that queue.
 
 use bytes::Bytes;
 
@@ -48,8 +53,8 @@ impl<'a> Alone<'a> for row::ClaimFill<'a> {
         })
     }
 
-    /// Gives the right if the key still has this version (0 if it is missing) and nobody else has
-    /// the right.
+    /// Grants the lease if the key still has this version (0 if it is missing), and no other client
+    /// has the lease.
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let change = &mut context.change()?;
         let current = change.current(self.key).as_ref().map(Record::version);
@@ -82,6 +87,7 @@ impl<'a> Alone<'a> for row::KeepFill<'a> {
 
     fn put(&self, out: &mut Writer) {
         out.varint(*self.token);
+        // 0 releases the lease.
         out.varint(self.ttl_ms.unwrap_or(0));
         out.bytes(self.key);
     }
@@ -94,7 +100,7 @@ impl<'a> Alone<'a> for row::KeepFill<'a> {
         })
     }
 
-    /// A right that has ended stays so, because its value may be outdated.
+    /// A lease that has ended cannot be renewed, because its holder's value may be outdated.
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let change = &mut context.change()?;
         let (key, token) = (self.key, *self.token);
@@ -113,14 +119,14 @@ impl<'a> Alone<'a> for row::KeepFill<'a> {
 }
 
 impl<'a> Alone<'a> for row::Lock<'a> {
-    /// Its second number means that it waits in the queue.
+    /// Form 1 waits in the queue, and form 0 does not.
     fn form(&self) -> usize {
         usize::from(*self.queue)
     }
 
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
-            // The name of a lock needs the same rights as the key with this name.
+            // The name of a lock needs the same permission as the key with this name.
             touches: Touched::Data(Extent::key(self.name), Right::Write),
             table_change: TableChange::AddsClaim(self.name.len() as u64 + ENTRY_OVERHEAD_BYTES),
             payload_bytes: self.name.len(),
@@ -219,7 +225,7 @@ impl<'a> Alone<'a> for row::Unlock<'a> {
         Ok(Operation::Unlock { token: reader.varint()?, name: reader.bytes()? })
     }
 
-    /// Gives the lock back, or leaves its queue.
+    /// Releases the lock, or leaves its queue.
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let change = &mut context.change()?;
         let (name, token) = (self.name, *self.token);
@@ -231,6 +237,8 @@ impl<'a> Alone<'a> for row::Unlock<'a> {
 }
 
 impl Change<'_> {
+    /// Adds a claim with a new revision as its token. `held` is false for one that waits in a
+    /// lock's queue.
     fn claim(
         &mut self,
         kind: LeaseKind,
@@ -247,6 +255,7 @@ impl Change<'_> {
         Ok(Outcome::Claimed { token: new.token, held })
     }
 
+    /// The live claim with this token, which holds the lock or waits in its queue.
     fn own(&self, name: &[u8], token: u64) -> Result<Lease, Rejection> {
         self.claims.of_lock(self.id, name, token, self.clock).ok_or(Rejection::NotHeld)
     }
@@ -256,13 +265,13 @@ impl Change<'_> {
         self.claims.holder(self.id, name, self.clock).is_some_and(|claim| claim.token == token)
     }
 
-    /// Whether the token gives the right to fill the key.
+    /// Whether the token holds the key's fill lease.
     pub(super) fn may_fill(&self, key: &Bytes, token: u64) -> bool {
         self.claims.fill(self.id, key, self.clock).is_some_and(|claim| claim.token == token)
     }
 }
 
-/// Checks for how long a claim is given.
+/// Checks a claim's TTL against the limits. `what` names the claim in the error.
 fn check_time(what: &str, ttl_ms: u64, least: u64) -> Result<()> {
     if (least..=MAX_CLAIM_MS).contains(&ttl_ms) {
         return Ok(());

@@ -1,8 +1,9 @@
-//! What each operation does, and all that others must know about it.
+//! The traits that every operation implements, one for each family: [`OnKeys`], [`Group`] and
+//! [`Alone`].
 //!
-//! Each file has some operations with their checks, sizes, rights, encoding and effect. The
-//! table in [`super::operation`] names them all, and says to which family they belong. A family is
-//! a trait here. Its functions have no defaults that a new operation could forget to replace.
+//! The table in [`super::operation`] lists all operations with their families. Each submodule
+//! implements some of them: their checks, sizes, permissions, encoding and effect. Few methods have
+//! a default, so a new operation cannot forget the others.
 
 mod batch;
 mod cluster;
@@ -47,40 +48,41 @@ pub(super) use {overwrite::overwrite_part, txn::TXN_COST};
 
 /// An operation on one or two keys. Batches and transactions consist of such operations.
 pub(super) trait OnKeys<'a>: Sized {
-    /// What follows at once from its fields.
+    /// Its keys, permissions and cost.
     fn facts(&self) -> KeyFacts<'a>;
 
-    /// Bytes of what it writes, without its keys.
+    /// Bytes of the values that it writes, without its keys.
     fn value_bytes(&self) -> usize;
 
     /// The longest value or element that it leaves.
     fn longest(&self) -> Longest;
 
-    /// The feature level of its parts, if they need a later one than the table has.
+    /// The feature level that the values of its fields need. The level in the table applies, too.
     fn level_of_parts(&self) -> u32 {
         1
     }
 
-    /// Checks it against the limits. Its keys are valid.
+    /// Checks it against the limits. The caller has validated its keys.
     ///
     /// # Errors
     /// `Invalid` if it can never succeed.
     fn check(&self) -> Result<()>;
 
-    /// Writes its fields.
+    /// Encodes its fields for the log.
     fn put(&self, out: &mut Writer);
 
-    /// Reads them.
+    /// Decodes its fields.
     ///
     /// # Errors
-    /// If the bytes have another form.
+    /// If the bytes are malformed.
     fn get(reader: &mut Reader) -> Result<Operation, DecodeError>;
 
-    /// A test for the kind of its outcome.
+    /// A predicate that accepts the kind of outcome that it returns.
     fn expected_outcome(&self) -> fn(&Outcome) -> bool;
 
-    /// Tells a forecast what it may do in a transaction. `found` is what its first key had before,
-    /// and `size` are the bytes of that.
+    /// Adds its worst case to the forecast, which decides whether a transaction must be able to
+    /// roll back. `found` is the record of its first key before the transaction, and `size` the
+    /// bytes of that value.
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64);
 
     /// Applies it.
@@ -90,17 +92,17 @@ pub(super) trait OnKeys<'a>: Sized {
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection>;
 }
 
-/// What follows at once from the fields of an operation on keys.
+/// The properties of an operation on keys that follow from its fields, without the state.
 pub(super) struct KeyFacts<'a> {
-    /// Its key, and the right that it needs there.
+    /// Its first key, and the permission that it needs there.
     pub(super) key: (&'a Bytes, Right),
-    /// The same of another key.
+    /// Its second key, if any, with the permission.
     pub(super) other: Option<(&'a Bytes, Right)>,
-    /// What it returns of the values that are stored.
+    /// The stored values that it returns.
     pub(super) returned: Returned,
     /// How long it takes.
     pub(super) effort: Effort,
-    /// The token of the right to fill the key, if it uses that.
+    /// The token of the fill lease under which it writes, if any.
     pub(super) fills: Option<u64>,
 }
 
@@ -113,22 +115,22 @@ impl<'a> KeyFacts<'a> {
 /// The stored values that an operation returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Returned {
-    /// None.
+    /// No stored value.
     Nothing,
-    /// One.
+    /// One whole value.
     Value,
-    /// Elements with at most so many bytes.
+    /// Elements, with at most this many bytes in total.
     Elements(u64),
 }
 
-/// How long an operation on keys takes. The head of an encoded command has the sum.
+/// How long an operation on keys takes to apply. The header of an encoded command has the total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effort {
-    /// As long as the others that have this cost.
+    /// The unit of cost, such as writing a string.
     Plain,
     /// It copies a whole hash.
     Hash,
-    /// As long as so many plain ones.
+    /// As long as this many plain operations.
     Plains(usize),
     /// It visits a span of elements.
     Span,
@@ -144,12 +146,13 @@ const ELEMENTS_COST: usize = 2;
 pub(super) const SEARCH_COST: usize = 1024;
 
 impl Effort {
-    /// Of an operation on so many elements.
+    /// The effort of an operation on `count` elements.
     fn elements(count: usize) -> Self {
         Self::Plains(ELEMENTS_COST + count)
     }
 
-    /// In plain operations. The cost of a hash has a flag of its own in the log.
+    /// The work on elements, in plain operations. A hash edit counts as 0, because the log has a
+    /// flag for its cost.
     pub(super) fn of_elements(self) -> usize {
         match self {
             Self::Plain | Self::Hash => 0,
@@ -161,7 +164,7 @@ impl Effort {
 
 /// A batch or a transaction.
 pub(super) trait Group<'a>: Sized {
-    /// The place of its number in the table's row.
+    /// Its variant of the encoding: an index into the numbers of its row in the table.
     fn form(&self) -> usize;
 
     /// The feature level that it needs.
@@ -179,13 +182,13 @@ pub(super) trait Group<'a>: Sized {
     /// The most bytes of values that it may return.
     fn answer_limit(&self) -> usize;
 
-    /// What its operations on elements cost.
+    /// The cost of its work on elements, in plain operations.
     fn elements_cost(&self) -> usize;
 
-    /// Whether one of them edits a hash.
+    /// Whether one of its operations edits a hash.
     fn edits_hashes(&self) -> bool;
 
-    /// Calls `visit` with all that they touch.
+    /// Calls `visit` with each key that it reads or writes, and the permission that this needs.
     fn touches(&self, visit: &mut impl FnMut(Touched<'a>));
 
     /// Checks it against the limits.
@@ -194,16 +197,16 @@ pub(super) trait Group<'a>: Sized {
     /// `Invalid` if it can never succeed in this command.
     fn check(&self, command: &Command) -> Result<()>;
 
-    /// Writes its fields.
+    /// Encodes its fields for the log.
     fn put(&self, out: &mut Writer);
 
-    /// Reads them.
+    /// Decodes the fields of this form.
     ///
     /// # Errors
-    /// If the bytes have another form.
+    /// If the bytes are malformed.
     fn get(reader: &mut Reader, form: usize) -> Result<Operation, DecodeError>;
 
-    /// A test for the kind of its outcome.
+    /// A predicate that accepts the kind of outcome that it returns.
     fn expected_outcome(&self) -> fn(&Outcome) -> bool;
 
     /// Applies it.
@@ -215,17 +218,17 @@ pub(super) trait Group<'a>: Sized {
 
 /// An operation that is a command of its own.
 pub(super) trait Alone<'a>: Sized {
-    /// The place of its number in the table's row, if that has several.
+    /// Its variant of the encoding: an index into the numbers of its row in the table.
     fn form(&self) -> usize {
         0
     }
 
-    /// The feature level of its parts, if they need a later one than the table has.
+    /// The feature level that the values of its fields need. The level in the table applies, too.
     fn level_of_parts(&self) -> u32 {
         1
     }
 
-    /// What follows at once from its fields.
+    /// Its permissions, its size, and its effect on sessions and leases.
     fn facts(&self) -> AloneFacts<'a>;
 
     /// The longest values in it, if it has any.
@@ -239,13 +242,13 @@ pub(super) trait Alone<'a>: Sized {
     /// `Invalid` if it can never succeed in this command.
     fn check(&self, command: &Command) -> Result<()>;
 
-    /// Writes its fields.
+    /// Encodes its fields for the log.
     fn put(&self, out: &mut Writer);
 
-    /// Reads them.
+    /// Decodes the fields of this form.
     ///
     /// # Errors
-    /// If the bytes have another form.
+    /// If the bytes are malformed.
     fn get(reader: &mut Reader, form: usize) -> Result<Operation, DecodeError>;
 
     /// Applies it.
@@ -255,34 +258,34 @@ pub(super) trait Alone<'a>: Sized {
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection>;
 }
 
-/// What follows at once from the fields of an operation that is a command of its own.
+/// The properties of an [`Alone`] operation that follow from its fields, without the state.
 pub(super) struct AloneFacts<'a> {
-    /// What its sender needs a right for.
+    /// The data for which its sender needs a permission.
     pub(super) touches: Touched<'a>,
-    /// What it does to the tables that all clients share.
+    /// Its effect on sessions and leases.
     pub(super) table_change: TableChange,
     /// Bytes of its keys and names.
     pub(super) payload_bytes: usize,
 }
 
 impl AloneFacts<'_> {
-    /// Of an operation that changes more than one client's data, with so many bytes of names.
+    /// The facts of an administrative operation, which affects more than one client's data.
     fn of_admins(payload_bytes: usize) -> Self {
         Self { touches: Touched::Everything, table_change: TableChange::None, payload_bytes }
     }
 }
 
-/// What an operation does to the tables that all clients share: sessions, and claims to locks and
-/// keys.
+/// What an operation does to the two tables that all clients share: sessions, and *claims* (lock
+/// leases and fill leases).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TableChange {
     /// Nothing.
     None,
     /// It opens the session with this id.
     OpensSession(u64),
-    /// It closes it.
+    /// It closes the session with this id.
     ClosesSession(u64),
-    /// It adds a claim with so many counted bytes.
+    /// It adds a claim of this many counted bytes.
     AddsClaim(u64),
     /// It ends the claim with this token.
     EndsClaim(u64),

@@ -1,4 +1,5 @@
-//! The operations that carry a large command: see [`assembly`](crate::assembly).
+//! The operations that carry a command that is too large for one log entry. Each Piece appends
+//! bytes to the state's [`assembly`](crate::assembly), and Assemble then applies the whole command.
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
@@ -43,6 +44,7 @@ impl<'a> Alone<'a> for row::Piece<'a> {
         })
     }
 
+    /// Rejects a piece that neither begins a command nor continues the present one.
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let Context { machine, hash, .. } = context;
         hash.session(*self.id, b"piece");
@@ -72,7 +74,8 @@ impl<'a> Alone<'a> for row::Assemble<'a> {
         Ok(Operation::Assemble { id: reader.varint()?, length: reader.varint()? })
     }
 
-    /// With all pieces, their command is applied instead.
+    /// Runs only if the pieces form no valid command. Otherwise the machine has replaced this
+    /// operation by the assembled command.
     fn apply(&self, _: Context<'_>) -> Result<Outcome, Rejection> {
         Err(Rejection::TooLate)
     }

@@ -88,7 +88,7 @@ impl<'a> Alone<'a> for row::Relocate<'a> {
 
 fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocated, Rejection> {
     let row::Relocate { from, keyspace: &target, to, how: &how, .. } = *row;
-    // A rejection would send the request to the shard of the target.
+    // These cases are outcomes: a rejection would route the request to the target's shard.
     match context.machine.check_placement(target, || PartitionSet::of_key(to)) {
         Ok(()) if context.machine.visible(target).is_some() => {}
         Err(Rejection::Frozen | Rejection::AwaitingShards) => return Ok(Relocated::Frozen),
@@ -120,8 +120,9 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
 
     if how == Relocation::Move {
         let mut change = context.change_of(source)?;
-        // Within one keyspace, the new key may have evicted it.
+        // Within one keyspace, the new key may have evicted the source.
         let exists = change.keyspace.get(from).is_some();
+        // The deletion shares the revision of the target's write.
         change.shared = Shared::Taken;
         change.delete(from, exists);
     }

@@ -1,4 +1,5 @@
-//! Transfer: gives a key the value of another one.
+//! Transfer: renames or copies a key within its keyspace, as `RENAME` and `COPY` do. The target
+//! shares the source's value. The result is 0 if the source is missing, else 1.
 
 use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
@@ -53,6 +54,7 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
     }
 
     fn forecast(&self, forecast: &mut Forecast<'a>, _: Option<&Record>, _: u64) {
+        // The effect is not predicted, so a transaction must be able to roll back.
         forecast.is_open = true;
     }
 
@@ -67,15 +69,18 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
         let tree = change.keyspace.tree(&source).cloned();
         let counted = change.keyspace.bytes_of(&source);
         let needed = counted + to.len() as u64 - from.len() as u64;
-        // Without a policy that evicts, the replaced value is certainly still there.
+        // The target's old value counts as freed only without eviction. Otherwise, making room
+        // might evict that value first.
         let replaced = match change.keyspace.policy {
             Policy::NoEviction => {
                 change.current(to).map_or(0, |old| change.keyspace.bytes_of(&old))
             }
             _ => 0,
         };
+        // The bytes that the operation frees.
         let gone = replaced + if *copies { 0 } else { counted };
-        // A transaction makes room after its last operation, and only a collection has a limit.
+        // A transaction makes room after its last operation. The call is still needed for a
+        // collection, whose size it checks against the cap.
         if change.shared == Shared::No
             || source.summary().is_some()
             || change.feature_level < METERED_LEVEL

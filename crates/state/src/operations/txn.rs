@@ -1,4 +1,8 @@
-//! Transactions and their conditions. `apply/txn.rs` runs them, whatever their operations are.
+//! Transactions as the log has them: their types, limits and encoding. `apply/txn.rs` runs them.
+//!
+//! As in etcd, a [`Txn`] has compares and two branches. An *optimistic* transaction is the result
+//! of a run on a snapshot: its conditions are the read set, and `then` is the write set. A large
+//! one can send its operations ahead in Stage entries, which this file also implements.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -30,15 +34,17 @@ const MAX_TXN_SEARCHES: usize = 1000;
 /// copy of the keyspace to roll back, so each operation copies the nodes that it changes.
 pub(crate) const TXN_COST: usize = 4;
 
-/// The forms of a transaction in the log, by the places of their numbers in the table's row. The
-/// last one has the keys that must be untouched.
+/// The form (encoding in the log) of a transaction with [`Txn::independent`]. Form 0 is the
+/// default.
 const INDEPENDENT: usize = 1;
+/// The form of a transaction with [`Txn::hashed_reads`].
 pub(super) const DEPENDENT: usize = 2;
 
 /// Tags of reads in a transaction. All other tags there are numbers of operations.
 const TXN_GET: u8 = 0;
 const TXN_QUERY: u8 = u8::MAX;
 
+/// Tags of a [`Test`] in the log.
 const TEST_EXISTS: u8 = 1;
 const TEST_ABSENT: u8 = 2;
 const TEST_VERSION: u8 = 3;
@@ -48,7 +54,7 @@ const TEST_UNCHANGED_EXPIRING: u8 = 6;
 const TEST_LOCKED: u8 = 7;
 const TEST_FIELDS: u8 = 8;
 
-/// Flags of a dependent transaction.
+/// Flags of a transaction with a hashed read set.
 const HAS_FROM: u8 = 1;
 const HAS_UNTIL: u8 = 2;
 const HAS_STAGED: u8 = 4;
@@ -73,10 +79,10 @@ pub struct Txn {
     /// Whether each operation stands alone: a rejected one gets its rejection as its outcome, and
     /// the others take effect, unless the rejection [aborts](Rejection::aborts).
     pub independent: bool,
-    /// Another condition: what a change has read must be as it was. From feature level 6, every
-    /// optimistic transaction has it, if only without keys.
+    /// Another condition: the keys in the read set must be unchanged. From feature level 6, every
+    /// optimistic transaction has this field, even if `compares` has all its keys.
     pub hashed_reads: Option<HashedReadSet>,
-    /// The number of [staged](Operation::Stage) operations, which come before `then`. Only with
+    /// The id of [staged](Operation::Stage) operations, which run before `then`. Only with
     /// `hashed_reads`.
     pub staged: Option<u64>,
 }
@@ -85,11 +91,11 @@ pub struct Txn {
 /// and less time than a [`Compare`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HashedReadSet {
-    /// The revision.
+    /// The revision of the snapshot from which the keys were read.
     pub since: u64,
     /// The latest deadline of a key that counted as expired. The clock must have reached it.
     pub from: UnixMillis,
-    /// The earliest deadline of the others, which the clock must not have reached.
+    /// The earliest deadline of the live keys, which the clock must not have reached.
     pub until: Option<UnixMillis>,
     /// The [hashes](hash_of_key) of the keys.
     pub keys: Vec<u64>,
@@ -106,8 +112,8 @@ impl Txn {
         self.compares.len() + self.then.len().max(self.otherwise.len())
     }
 
-    /// Whether a batch may contain the transaction. It must be small, and its answer must certainly
-    /// have room.
+    /// Whether a batch may contain the transaction. It must be small and not optimistic, must
+    /// search no list, and its reply must certainly fit.
     pub fn may_join(&self) -> bool {
         !self.is_optimistic()
             && self.count() <= MAX_JOINED_TXN
@@ -143,8 +149,8 @@ impl Txn {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Whether a node has run this change on a [`OptimisticTxn`](crate::OptimisticTxn), and
-    /// will run it again if a key that it has read has changed since.
+    /// Whether a node has made this transaction with an [`OptimisticTxn`](crate::OptimisticTxn),
+    /// and will run it again if its read set has changed.
     pub fn is_optimistic(&self) -> bool {
         let is_unchanged = |one: &Compare| matches!(one.test, Test::Unchanged { .. });
         let depends = self.hashed_reads.is_some() || self.compares.iter().any(is_unchanged);
@@ -172,7 +178,7 @@ impl TxnOperation {
         }
     }
 
-    /// Whether it is a Take that has room for a large element.
+    /// Whether it is a Take whose reply limit allows an element of any size.
     pub(crate) fn takes_any(&self) -> bool {
         matches!(self, Self::Write(Operation::Take { take, .. }) if take.takes_any())
     }
@@ -186,8 +192,8 @@ impl TxnOperation {
         }
     }
 
-    /// Whether a full keyspace takes it all the same: it notes who has got an entry of a stream.
-    /// Otherwise nobody could empty the stream.
+    /// Whether it may exceed the cap of a full keyspace a little: a read, or a splice, which
+    /// updates a stream's consumer groups. Otherwise consumers could not drain a full stream.
     pub(crate) fn may_exceed(&self) -> bool {
         let Self::Write(operation) = self else { return true };
         matches!(operation, Operation::Edit { edit: Edit::Splice { .. }, .. })
@@ -265,7 +271,7 @@ pub enum Test {
     Version(Relation, u64),
     /// The value, compared byte by byte. The test fails for a missing key.
     Value(Relation, Bytes),
-    /// Neither the value nor the deadline has changed since a read that found these.
+    /// The key still has the version and the deadline that an earlier read found.
     Unchanged {
         /// The version, which is 0 for a missing key.
         version: u64,
@@ -274,8 +280,8 @@ pub enum Test {
     },
     /// The token holds the lock that has the key as its name.
     Locked(u64),
-    /// The hash has these fields with these values, and not those without a value. A missing key
-    /// has no fields.
+    /// Each named field of the hash has this value, or is absent if the value is `None`. A missing
+    /// key has no fields.
     Fields(Vec<(Bytes, Option<Bytes>)>),
 }
 
@@ -287,6 +293,7 @@ impl<'a> Group<'a> for row::Txn<'a> {
         }
     }
 
+    /// A hashed read set needs level 3, and a test of fields level 2.
     fn level(&self) -> u32 {
         if self.txn.hashed_reads.is_some() {
             return 3;
@@ -448,7 +455,7 @@ impl<'a> Group<'a> for row::Txn<'a> {
 impl<'a> Alone<'a> for row::Stage<'a> {
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
-            // Its node has checked the whole transaction.
+            // The proposing node has checked the permissions of the whole transaction.
             touches: Touched::SharedRoom,
             table_change: TableChange::None,
             payload_bytes: self.operations.iter().map(Bytes::len).sum(),

@@ -37,6 +37,7 @@ const RETURN_PREVIOUS: u8 = 2;
 const IS_HASH: u8 = 16;
 const IS_COLLECTION: u8 = 32;
 
+/// Tags of a Set's condition; 0 is none.
 const IF_ABSENT: u8 = 1;
 const IF_PRESENT: u8 = 2;
 const IF_VERSION: u8 = 3;
@@ -49,6 +50,7 @@ const TOUCH_REMOVE: u8 = 3;
 const TOUCH_AT: u8 = 4;
 /// Flag of Touch. The bits above it are the condition.
 const RETURN_VALUE: u8 = 1;
+/// The index of a condition is its number in the log.
 const TOUCH_CONDITIONS: [TouchCondition; 6] = [
     TouchCondition::None,
     TouchCondition::IfLasting,
@@ -109,7 +111,7 @@ pub enum TouchCondition {
 }
 
 impl TouchCondition {
-    /// Whether a deadline may change so.
+    /// Whether the deadline may change from `before` to `after`.
     pub fn allows(self, before: Option<UnixMillis>, after: Option<UnixMillis>) -> bool {
         // A key without a deadline expires later than any other.
         let late =
@@ -126,7 +128,8 @@ impl TouchCondition {
 }
 
 impl row::Set<'_> {
-    /// The elements in its value; none if they are damaged, or of another type.
+    /// The elements that the value of a collection encodes; none if they are damaged, or of another
+    /// type.
     fn elements(&self) -> Vec<(Bytes, Score)> {
         match Elements::list(self.value.clone()) {
             Ok((packed_type, elements)) if packed_type == *self.value_type => elements,
@@ -135,7 +138,7 @@ impl row::Set<'_> {
     }
 }
 
-/// As in an edit, only the name and the value of a field count.
+/// The bytes of the longest element. As in an edit, only the name and the value of a field count.
 fn longest_element(value_type: ValueType, elements: &[(Bytes, Score)]) -> usize {
     let bytes = |one: &[u8]| match (value_type, Field::of_element(one)) {
         (ValueType::LargeHash, Some((field, _))) => field.name.len() + field.value.len(),
@@ -151,7 +154,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
             key: (self.key, Right::Write),
             other: None,
             returned: if *self.return_previous { Returned::Value } else { Returned::Nothing },
-            // An element has some bytes, so this is an estimate.
+            // Estimates 16 bytes for each element, to avoid decoding the value.
             effort: if elements { Effort::elements(self.value.len() / 16) } else { Effort::Plain },
             fills: match self.condition {
                 Condition::IfFilling(token) => Some(*token),
@@ -178,7 +181,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
 
     fn longest(&self) -> Longest {
         match self.value_type.has_elements() {
-            // No element is longer than all of them.
+            // The value's length is an upper bound, which saves decoding the elements.
             true if self.value.len() <= MAX_VALUE_BYTES => Longest::element(self.value.len()),
             true => Longest::element(longest_element(*self.value_type, &self.elements())),
             false => Longest::value(self.value.len()),
@@ -504,7 +507,7 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
         let return_value = *self.return_value;
         let Some(current) = change.current(self.key) else {
-            // A deadline in the past is a deletion, which ends the fill of a missing key.
+            // A deadline in the past is a deletion, which ends even a missing key's fill lease.
             if matches!(self.change, TtlChange::At(at) if change.has_passed(Some(*at)))
                 && change.feature_level >= METERED_LEVEL
             {
@@ -551,7 +554,7 @@ impl Ttl {
         }
     }
 
-    /// Its flag in the log. Its time follows where [`Self::put`] writes it.
+    /// Its flag in the log. [`Self::put`] writes the time that goes with the flag.
     pub(super) fn flag(self) -> u8 {
         match self {
             Self::Never => 0,

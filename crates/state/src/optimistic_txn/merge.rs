@@ -10,6 +10,7 @@ use crate::{
 };
 
 impl OptimisticTxn {
+    /// Shortens the write set, if apply would otherwise copy [`MANY_COPIED_BYTES`] or more.
     pub(super) fn merge_writes(&mut self) {
         if self.view.feature_level < METERED_LEVEL {
             self.merge_into_results();
@@ -18,9 +19,10 @@ impl OptimisticTxn {
         }
     }
 
-    /// Adds each overwrite to the key's previous one, unless another write of its value is between.
+    /// Joins the overwrites of each large string into one Patch. Any other write of the key's value
+    /// ends the patch.
     fn merge_into_patches(&mut self) {
-        // By key, the index of that patch.
+        // For each key, the index in `write_set` of the patch that takes its next overwrite.
         let mut open = BTreeMap::new();
         for write in std::mem::take(&mut self.write_set) {
             match write {
@@ -59,8 +61,8 @@ impl OptimisticTxn {
         }
     }
 
-    /// Members of release 0.5 have no patch, and copy a value for a new TTL too. So the log gets
-    /// the result of a string's writes.
+    /// Replaces all writes of a large string by one write of its final state. Below `METERED_LEVEL`
+    /// there is no Patch, and a new TTL copies the value too.
     fn merge_into_results(&mut self) {
         for (key, _) in std::mem::take(&mut self.copied)
             .into_iter()
@@ -71,6 +73,8 @@ impl OptimisticTxn {
             let found = self.view.keyspace.live(&key, self.view.clock).map(versioned);
             let length = found.as_ref().map_or(0, |found| found.value.len());
             let bytes = self.written_bytes + length;
+            // Keep the writes if the result is no string or exceeds a limit, or if one of them
+            // involves a second key.
             if found.as_ref().is_some_and(|found| found.value_type != ValueType::String)
                 || bytes > self.most_writes().1
                 || length > self.view.value_limit.bytes()
@@ -104,7 +108,7 @@ impl OptimisticTxn {
                     }
                 }
             };
-            // All of its writes may have been taken back.
+            // A failed attempt may have rolled back all writes of the key.
             self.write_set.extend((!own.is_empty()).then_some(TxnOperation::Write(merged)));
         }
     }

@@ -1,4 +1,5 @@
-//! Makes apply give the results that the copy gave, although its clock is another one.
+//! Makes apply repeat the results of an optimistic transaction. The transaction runs twice: on a
+//! snapshot (the *copy*), and then in apply, at a later clock.
 //!
 //! The copy decides all that depends on the clock. A deadline that has passed there becomes
 //! [`PASSED`], and no other one passes while the transaction runs. A key whose new deadline comes
@@ -14,7 +15,8 @@ use crate::{
 /// The deadline that removes a key or a field at once.
 pub(crate) const PASSED: UnixMillis = UnixMillis(0);
 
-/// Decides which of an operation's deadlines have passed.
+/// Replaces each deadline of an operation that is not after `now` by [`PASSED`]. The relative TTLs
+/// of hash fields become absolute.
 pub(super) fn resolve_deadlines(operation: &mut Operation, now: UnixMillis) {
     let resolve = |at: &mut UnixMillis| *at = if *at <= now { PASSED } else { *at };
     match operation {
@@ -35,8 +37,8 @@ pub(super) fn resolve_deadlines(operation: &mut Operation, now: UnixMillis) {
     }
 }
 
-/// A write that has succeeded on the copy, as the log needs it. The copy has decided its condition,
-/// and nobody wants its previous value. Without both, apply can tell that it will not fail.
+/// Strips a write that has succeeded on the copy for the log. The copy has decided its condition,
+/// and nobody needs its previous value. Without both, apply can tell that the write will not fail.
 pub(super) fn without_checks(mut operation: Operation) -> Operation {
     match &mut operation {
         Operation::Set { condition, return_previous, .. } => {
@@ -65,7 +67,7 @@ impl ResultDigest {
             self.0 = Some(xxh3_64_with_seed(&number.to_le_bytes(), self.0.unwrap_or(0)));
         };
         match (operation, outcome) {
-            // The log may get several as one.
+            // Overwrites may be merged for the log, so their results do not count.
             (TxnOperation::Write(Operation::Overwrite { .. } | Operation::Patch { .. }), _) => {}
             (_, Outcome::Incremented { value, .. } | Outcome::HashEdited { result: value }) => {
                 add(*value)

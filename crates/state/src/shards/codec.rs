@@ -1,4 +1,5 @@
-//! The bytes of the table of shards, of its steps, and of the batches of a copy.
+//! Encodes and decodes the table of shards, the steps that change it, and the batches that copy a
+//! keyspace to another shard. The field names below are those of `ShardTable` and `rules::Table`.
 //!
 //! Numbers are as in [`codec`](crate::codec). An id of a cluster has 16 bytes. What is in
 //! brackets follows a byte that says whether it is there.
@@ -15,7 +16,7 @@
 //! | batch | the fields of [`CopyBatch`] in their order, but the partition first |
 //! | piece | 1 value, 2 elements, 3 gone, 4 claim, 5 session, 6 outcome; then its fields |
 //! | head of a key | key, type, version, \[deadline (signed)\], order, mark |
-//! | edit | 1 put, 2 remove, 3 insert, 4 cut; then its fields |
+//! | edit | 1 put, 2 remove, 3 insert, 4 cut; then its fields. For a large element, 5 comes first |
 //!
 //! Decoding refuses all that could break an invariant of the state.
 
@@ -51,18 +52,22 @@ use crate::{
 
 type Read<T> = Result<T, DecodeError>;
 
+/// The first version of a table. Each later version adds fields to the previous one.
 const VERSION: u8 = 1;
-/// Only a table that needs it has this version, so earlier releases read all others.
+/// A table gets the lowest version that holds its content, so that earlier releases can read it.
 const WITH_PARTITIONS: u8 = 2;
-/// The same holds for the later versions.
+/// Adds replaced clusters and pending drops.
 const WITH_TOMBSTONES: u8 = 3;
+/// Adds the times of recovery and service.
 const WITH_TAKEOVER: u8 = 4;
+/// Adds the policy of "default", and the used databases.
 const WITH_RESIDENT: u8 = 5;
 /// The next byte is the partition of the step that follows.
 const OF_PARTITION: u8 = 15;
 /// The longest DNS name with a port.
 const MAX_ADDRESS_BYTES: usize = 260;
 
+/// Writes a byte that says whether a value follows, and then the value.
 fn put_maybe<T>(out: &mut Writer, value: Option<T>, put: impl FnOnce(&mut Writer, T)) {
     out.u8(value.is_some().into());
     if let Some(value) = value {
@@ -78,6 +83,7 @@ fn get_maybe<T>(reader: &mut Reader, get: impl FnOnce(&mut Reader) -> Read<T>) -
     get_flag(reader)?.then(|| get(reader)).transpose()
 }
 
+/// Writes a count, and then each item.
 fn put_all<T>(
     out: &mut Writer,
     all: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
@@ -121,7 +127,7 @@ pub(crate) fn get_shard(reader: &mut Reader) -> Read<u32> {
 
 fn get_revision(reader: &mut Reader) -> Read<u64> {
     let revision = reader.varint()?;
-    // Writes and recoveries follow the highest one that a restore can set.
+    // A restore can set `MAX_RAISED_REVISION`, and writes and recoveries then raise it further.
     let fits = revision < 2 * MAX_RAISED_REVISION;
     require(reader, fits, "a revision is too high").map(|()| revision)
 }
@@ -185,6 +191,7 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
                 put_maybe(out, spread.gathers_at, |out, shard| out.varint(shard.into()));
             });
         }
+        // One row for a whole keyspace, or one for each partition.
         for (of, row) in rules.rows.range(part(*id, None)..=part(*id, Some(u8::MAX))) {
             put_numbers(out, &[row.owner.shard.into(), row.owner.number.freeze]);
             out.u8(row.owner.number.stayed.into());
@@ -232,6 +239,7 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
 /// # Errors
 /// If the bytes are not exactly one table of a known version.
 pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
+    // After the clamp, `reader.version` refuses an unknown version.
     let version = bytes.first().copied().unwrap_or(VERSION).clamp(VERSION, WITH_RESIDENT);
     let has_partitions = version >= WITH_PARTITIONS;
     let reader = &mut Reader::new("table of shards", bytes);
@@ -319,6 +327,7 @@ fn get_takeover(reader: &mut Reader) -> Read<TakeoverTimes> {
 
 fn get_resident(reader: &mut Reader) -> Read<Resident> {
     let policy = get_policy(reader)?;
+    // Bit 0 is never set: database 0 is "default".
     let databases = u16::try_from(reader.varint()?).ok().filter(|bits| bits.is_multiple_of(2));
     let databases = databases.ok_or_else(|| reader.inconsistent("there is no such database"))?;
     Ok(Resident { policy, databases })
@@ -329,12 +338,14 @@ fn get_spread(reader: &mut Reader) -> Read<SpreadSettings> {
     Ok(SpreadSettings { revision, splits_multi, gathers_at: get_maybe(reader, get_shard)? })
 }
 
+/// Reads a number of active shards.
 fn get_count(reader: &mut Reader) -> Read<u32> {
     let count = reader.varint_u32()?;
     require(reader, (1..=MAX_SHARDS).contains(&count), "no such number of shards").map(|()| count)
 }
 
-/// Reads a row and its copy. Returns the shard to which it should move.
+/// Reads the owner, the freeze and the progress of the copy of a keyspace or a partition into
+/// `rules`. Returns the shard to which it should move.
 fn get_row(reader: &mut Reader, rules: &mut Table, of: Partition) -> Read<Option<u32>> {
     let shard = get_shard(reader)?;
     let number = Number { freeze: get_revision(reader)?, stayed: get_flag(reader)? };
@@ -417,6 +428,7 @@ pub(crate) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
         OF_PARTITION => (Some(reader.u8()?), reader.u8()?),
         tag => (None, tag),
     };
+    // Only Freeze, Decide and DropCopy can name a partition.
     require(reader, partition.is_none() || (6..=8).contains(&tag), "the step has no partition")?;
     Ok(match tag {
         1 => ShardStep::Admit {
@@ -523,6 +535,7 @@ pub(crate) fn get_batch(reader: &mut Reader, has_partition: bool) -> Read<CopyBa
     require(reader, fits, "a piece does not belong to its copy").map(|()| batch)
 }
 
+/// A *piece* is one [`CopyChange`] of a batch.
 fn put_piece(out: &mut Writer, piece: &CopyChange) {
     match piece {
         CopyChange::Value(head, value) => {
@@ -625,8 +638,8 @@ pub(crate) fn get_type(reader: &mut Reader) -> Read<ValueType> {
     found.ok_or_else(|| reader.unknown("type", number.into()))
 }
 
-/// Comes before an edit with a large element. Release 0.4 would take one of up to 2 MiB, and could
-/// then write no snapshot.
+/// Comes before an edit with a large element, so that release 0.4 refuses the edit. That release
+/// would accept an element of up to 2 MiB, and could then write no snapshot.
 const LARGE_EDIT: u8 = 5;
 
 fn put_edit(out: &mut Writer, edit: &ElementEdit) {

@@ -1,5 +1,9 @@
 //! The batches in which a keyspace travels to another shard, and how the target stores them.
 //!
+//! The target builds a hidden *copy* of the keyspace, or of one partition. A *run* is one leader's
+//! attempt to fill that copy, in numbered batches. Each batch is a list of changes, called
+//! *pieces*.
+//!
 //! A key keeps its version, and its place in the order of eviction. So conditions of clients, and
 //! the cursors of their scans, still hold afterwards.
 
@@ -20,7 +24,7 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The copy of a partition leaves this part of the cap free or evictable, for clients' writes.
+/// The copy of a partition leaves 1/20 of the cap free or evictable, for clients' writes.
 const WRITABLE_PART: u64 = 20;
 
 /// A part of a keyspace on its way to another shard.
@@ -29,31 +33,34 @@ pub struct CopyBatch {
     pub(super) keyspace: u32,
     /// Its partition, if it is spread.
     pub(super) partition: Option<u8>,
-    /// See [`Batch`].
+    /// The id of the run: see [`Batch`].
     pub(super) run: u64,
+    /// The number of earlier batches in the run.
     pub(super) index: u64,
     /// The source's revision. No version and no token is higher.
     pub(super) revision: u64,
     pub(super) cap: u64,
     pub(super) policy: Policy,
-    /// The order of the keyspace's next new key.
+    /// The `order` that the keyspace's next new key gets: see [`KeyHead`].
     pub(super) next_order: u64,
     pub(super) pieces: Vec<CopyChange>,
     /// Set in the last batch after a freeze.
     pub(super) end: Option<CopyEnd>,
 }
 
-/// What the source says with the last batch.
+/// The totals that the source sends with the last batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CopyEnd {
     /// The number of the freeze.
     pub(super) freeze: u64,
     /// The keyspace has not changed since this revision.
     pub(super) unchanged_since: u64,
-    /// The copy must have as many keys and bytes. The shards may differ in their feature levels, so
-    /// all collections count as trees.
+    /// The number of keys that the complete copy must have.
     pub(super) keys: u64,
+    /// The counted bytes that it must have. The shards may differ in their feature levels, so all
+    /// collections count as trees.
     pub(super) bytes: u64,
+    /// This counter and the next one continue on the target, unless only a partition moves.
     pub(super) evictions: u64,
     pub(super) expirations: u64,
 }
@@ -63,15 +70,16 @@ pub(super) struct CopyEnd {
 pub(super) enum CopyChange {
     /// A string or a small hash.
     Value(KeyHead, Bytes),
-    /// Edits of a collection. With the flag, or with another type, it begins empty.
+    /// Edits of a collection. The collection begins empty if the flag (`is_new`) is set, or if the
+    /// key has another type.
     Elements(KeyHead, bool, Vec<ElementEdit>),
-    /// The key goes.
+    /// The key is deleted.
     Gone(Bytes),
-    /// A lock or a right to fill, by its place; `None` if it has ended.
+    /// A lock lease or a fill lease, by its key in the table of leases; `None` if it has ended.
     Claim(Bytes, Option<Lease>),
     /// A session: its id, its idle time, and its first unacknowledged sequence.
     Session(u64, u64, u64),
-    /// An outcome of a session, with its sequence.
+    /// The id of a session, a sequence, and its encoded outcome.
     Outcome(u64, u64, Bytes),
 }
 
@@ -83,7 +91,9 @@ pub(super) struct KeyHead {
     pub(super) version: u64,
     /// On the target's clock.
     pub(super) deadline: Option<UnixMillis>,
+    /// The key's position in the eviction queue.
     pub(super) order: u64,
+    /// The key's SIEVE mark: whether it was read recently.
     pub(super) mark: u8,
 }
 
@@ -133,7 +143,7 @@ impl CopyChange {
     }
 }
 
-/// About its size in the log, and more for the time that a small element takes.
+/// About the size of an edit in the log, plus a constant for the time that a small element takes.
 pub(super) fn bytes_of_edit(edit: &ElementEdit) -> usize {
     edit.bytes().len() + 48
 }
@@ -151,8 +161,8 @@ impl CopyBatch {
 }
 
 impl Keyspace {
-    /// Stores a record of the source. One whose order another key has is left out, which the
-    /// last batch shows.
+    /// Stores a record of the source. Returns `false` and stores nothing if another key has its
+    /// order. The totals of the last batch then do not match.
     fn store(&mut self, head: &KeyHead, value: &[u8]) -> bool {
         let KeyHead { key, value_type, version, deadline, order, mark } = head;
         self.remove(key);
@@ -160,6 +170,7 @@ impl Keyspace {
         self.restore(Record::new(key, value, *value_type, *version, deadline, *order), *mark, None)
     }
 
+    /// Applies a [`CopyChange::Elements`].
     fn store_edits(&mut self, head: &KeyHead, is_new: bool, edits: &[ElementEdit]) {
         let present =
             self.get(&head.key).filter(|one| !is_new && one.value_type() == head.value_type);
@@ -167,7 +178,7 @@ impl Keyspace {
         let mut elements = present.unwrap_or_else(|| Elements::new(head.value_type));
         edits.iter().for_each(|edit| elements.apply_edit(edit));
         self.note_released(elements.take_copied());
-        // No key is without elements. The next batch brings more, and begins with none.
+        // An empty collection cannot be stored. Later edits of the key begin with an empty one.
         if elements.is_empty() {
             self.remove(&head.key);
             return;
@@ -180,7 +191,8 @@ impl Keyspace {
 }
 
 impl Machine {
-    /// Stores a batch in the copy of its keyspace. The last one that was stored may come again.
+    /// Stores a batch in the copy of its keyspace. A repetition of the latest batch changes
+    /// nothing.
     pub(crate) fn store_batch(
         &mut self,
         batch: &CopyBatch,
@@ -219,10 +231,12 @@ impl Machine {
                 }
             }
         }
+        // The keys and the bytes of the copy.
         let found = copy.counts_at(partition);
         hash.keyspace(id, &[found.0.to_le_bytes(), found.1.to_le_bytes()].concat());
         match end {
-            // Without the copy, the decision leaves the keyspace at its source.
+            // The copy differs from the source, so it is discarded. The decision then leaves the
+            // keyspace at its source.
             Some(end) if (end.keys, end.bytes) != found => {
                 table.rules.copies.remove(&of);
                 self.discard(of);
@@ -237,7 +251,8 @@ impl Machine {
             None => {}
         }
         self.keep_table(table, hash);
-        // The partitions that are served here make room, as for a write.
+        // The copy counts towards the keyspace's cap, so the served partitions evict, as for a
+        // write.
         if partition.is_some()
             && let Ok(mut change) = self.change(id, 0, hash)
             && let Some(cap) = change.keyspace.effective_cap
@@ -287,11 +302,11 @@ impl Machine {
         Ok(())
     }
 
-    /// Gives the copy its part of the cap, as a new keyspace gets it. The first batch of a run
-    /// begins an empty copy.
+    /// Reserves the cap of a whole keyspace for its copy, as for a new keyspace. The first batch of
+    /// a run begins an empty copy.
     fn reserve(&mut self, table: &mut ShardTable, batch: &CopyBatch) -> Result<(), Rejection> {
         let &CopyBatch { keyspace: id, cap, policy, index, .. } = batch;
-        // This shard has heard that the keyspace is spread, so the run is an old one.
+        // If this shard has heard that the keyspace is spread, the run is outdated.
         let is_dividing = table.is_dividing(id);
         let listed = table.listed.get_mut(&id).filter(|_| !is_dividing);
         let listed = listed.ok_or(Rejection::OutOfStep)?;

@@ -1,11 +1,13 @@
-//! Makes the batches of a keyspace that moves: all of one frozen copy, and then the difference to
-//! each later one.
+//! Makes the batches of a keyspace that moves. The source works in *rounds*, each on a new
+//! copy-on-write snapshot ([`Departing`]). The first round sends all keys, and each later one the
+//! difference to the previous snapshot. The last round follows the *freeze*, which stops all
+//! writes.
 //!
 //! The cost of a difference grows with the changes, not with the keyspace. That holds for the
 //! elements of a collection, too. So a large queue can move while it is busy.
 //!
-//! A frozen copy retains all that clients replace. So the first round can pause. The next round
-//! brings the keys before the pause up to date, and goes on from there in a new frozen copy.
+//! A snapshot retains every value that clients replace. So the first round can pause. The next
+//! round updates the keys before the pause, and continues from there in its new snapshot.
 
 use std::{borrow::Cow, ops::Bound};
 
@@ -26,7 +28,8 @@ use crate::{
     time::UnixMillis,
 };
 
-/// A frozen copy of a keyspace, with all that must move with it. It keeps old values in memory.
+/// A snapshot of a keyspace, with the leases and sessions that move with it. It keeps old values in
+/// memory.
 #[derive(Debug, Clone)]
 pub struct Departing {
     id: u32,
@@ -41,7 +44,7 @@ pub struct Departing {
 }
 
 impl Machine {
-    /// A frozen copy of a keyspace or a partition that this shard has. It takes microseconds at any
+    /// A snapshot of a keyspace or a partition that this shard owns. It takes microseconds at any
     /// size.
     pub fn departing(&self, id: u32, partition: Option<u8>) -> Option<Departing> {
         let table = self.shard_table().filter(|table| table.has(id, partition))?;
@@ -68,15 +71,16 @@ impl Departing {
         self.frozen.as_ref().map(|(number, _)| *number)
     }
 
-    /// What only this copy keeps in memory, to be freed.
+    /// Hands over the data that only this snapshot retains, to be freed in the background.
     pub fn into_garbage(mut self) -> Garbage {
         self.keyspace.clear();
         let mut garbage = Garbage::default();
-        // The state counts these bytes when it lets go of them.
+        // 0 bytes: the state has counted this data when it released it.
         garbage.add(0, self.keyspace.take_garbage());
         garbage
     }
 
+    /// The totals for the last batch; `None` before the freeze.
     fn end(&self) -> Option<CopyEnd> {
         let ((freeze, history), keyspace) = (self.frozen.as_ref()?, &self.keyspace);
         let last = history.last_change_of(self.id, partitions_at(self.partition));
@@ -92,7 +96,7 @@ impl Departing {
     }
 }
 
-/// What one leader has sent of a keyspace.
+/// One leader's attempt to copy a keyspace to the target, over several rounds.
 #[derive(Debug)]
 pub struct CopyRun {
     id: u64,
@@ -100,17 +104,19 @@ pub struct CopyRun {
     batches: u64,
     /// How far the target's clock is ahead.
     later_ms: i64,
-    /// What the target has after these batches.
+    /// The snapshot of the last round, which the target's copy now matches.
     sent: Option<Departing>,
     /// After a pause: the target has only the keys up to this one.
     paused_at: Option<Bytes>,
 }
 
-/// Gathers pieces into batches.
+/// One round. It collects changes (*pieces*), and sends a batch whenever they reach `most_bytes`.
 struct Batches<'a, F> {
     run: &'a mut CopyRun,
+    /// The snapshot of this round.
     now: &'a Departing,
     pieces: Vec<CopyChange>,
+    /// The size of `pieces`.
     bytes: usize,
     most_bytes: usize,
     send: F,
@@ -128,14 +134,14 @@ impl CopyRun {
         self.later_ms = later_ms;
     }
 
-    /// What only this run keeps in memory, to be freed.
+    /// Hands over the data that only this run retains, to be freed in the background.
     pub fn into_garbage(self) -> Garbage {
         self.sent.map(Departing::into_garbage).unwrap_or_default()
     }
 
-    /// Calls `send` with the batches that bring the target's copy to `now`: one or more, of about
-    /// `batch_bytes` each. If `now` is frozen, the last one completes the copy. Returns the copy
-    /// that was sent before, because freeing it may take a while.
+    /// Runs one round: calls `send` with the batches that bring the target's copy to `now`, one or
+    /// more of about `batch_bytes` each. If `now` follows the freeze, the last batch completes the
+    /// copy. Returns the previous snapshot, because freeing it may take a while.
     ///
     /// # Errors
     /// The first error of `send`. The run cannot go on then.
@@ -148,13 +154,13 @@ impl CopyRun {
         self.catch_up_until(now, batch_bytes, |_| false, send)
     }
 
-    /// Whether the target lacks keys that it has never had.
+    /// Whether the last round paused, so that some keys have never been sent.
     pub fn is_paused(&self) -> bool {
         self.paused_at.is_some()
     }
 
-    /// The same, but unless `now` is frozen, it pauses if `must_pause` says so. That is asked after
-    /// each key that the target gets for the first time, with the bytes of such keys in this round.
+    /// As [`Self::catch_up`], but a round before the freeze can pause. `must_pause` is called after
+    /// each key that is sent for the first time, with the bytes of such keys in this round.
     ///
     /// # Errors
     /// As [`Self::catch_up`].
@@ -184,7 +190,7 @@ impl CopyRun {
         batches.add_claims(before.as_ref().map_or(&Leases::default(), |before| &before.claims))?;
         batches.add_sessions(before.as_ref().map(|before| &before.sessions))?;
         batches.send(now.end())?;
-        // The state would have to copy the changes that it shares with this.
+        // Release the history: while it is shared, the state must copy it on write.
         now.frozen = None;
         self.sent = Some(now);
         Ok(before)
@@ -217,6 +223,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         if self.bytes >= self.most_bytes { self.send(None) } else { Ok(()) }
     }
 
+    /// Converts a deadline to the target's clock.
     fn later(&self, deadline: Option<i64>) -> Option<UnixMillis> {
         deadline.map(|at| UnixMillis(at.saturating_add(self.run.later_ms)))
     }
@@ -236,7 +243,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         Ok(())
     }
 
-    /// Adds all keys, or those after one. Returns the last key if it pauses.
+    /// Adds all keys, or those after `last`. If it pauses, returns the last key that it has added.
     fn add_keys_after(
         &mut self,
         last: Option<&[u8]>,
@@ -254,7 +261,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         Ok(None)
     }
 
-    /// Adds a key. `old` are the elements that the target has of it.
+    /// Adds a key. `old` are the elements that the target's copy of the key has.
     fn add_key(&mut self, old: Option<Cow<'_, Elements>>, new: &Record) -> Result<(), E> {
         let keyspace = &self.now.keyspace;
         let head = KeyHead {
@@ -263,7 +270,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
             version: new.version(),
             deadline: self.later(new.deadline()),
             order: new.order(),
-            // A keyspace with room has hardly any marks, and looking for one takes time.
+            // A keyspace with free memory has hardly any SIEVE marks, and a lookup takes time.
             mark: if keyspace.wants_hints() { keyspace.mark(new) } else { 0 },
         };
         match keyspace.elements(new) {
@@ -272,6 +279,8 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         }
     }
 
+    /// Adds the edits that turn `old` into `new`. A large collection takes several pieces, of which
+    /// only the first can have `is_new`.
     fn add_elements(
         &mut self,
         head: KeyHead,
@@ -295,6 +304,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         self.add(CopyChange::Elements(head, is_new, edits))
     }
 
+    /// Adds the lock leases and fill leases that have changed since `before`.
     fn add_claims(&mut self, before: &Leases) -> Result<(), E> {
         let Departing { id, partition, claims, .. } = self.now;
         for (old, new) in claims.changes_since(before, *id, partitions_at(*partition)) {
@@ -308,8 +318,9 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         Ok(())
     }
 
-    /// The outcomes of other keyspaces go along. They do no harm, because a sequence belongs to one
-    /// write, and the target forgets them as soon as the client has seen them.
+    /// Adds the sessions and outcomes that have changed since `before`. The outcomes of other
+    /// keyspaces go along. They do no harm, because a sequence belongs to one write, and the target
+    /// forgets them as soon as the client has seen them.
     fn add_sessions(&mut self, before: Option<&Sessions>) -> Result<(), E> {
         for (id, session) in self.now.sessions.all() {
             let old = before.and_then(|before| before.get(id));

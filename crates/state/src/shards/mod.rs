@@ -3,6 +3,13 @@
 //! A shard is a cluster with its own log. The state of a cluster without a [`ShardTable`] has all
 //! keyspaces, and nothing here concerns it.
 //!
+//! This file derives the rest of the state from the table, and checks the invariants. These terms
+//! recur in all files:
+//! - A *row* of the table names the owner of a keyspace, or of one partition of a spread keyspace.
+//! - A shard *tells* its table to the others, which *learn* from it.
+//! - A new or recovered cluster *waits* until it has *heard* every other shard.
+//! - An *installation* is the set of all shards.
+//!
 //! | file | its job |
 //! |---|---|
 //! | `rules` | who has a keyspace, and how that changes. `tests/models/shard` explores this file |
@@ -64,13 +71,13 @@ pub(super) fn partitions_at(place: TreeGroup) -> PartitionSet {
 }
 
 impl Machine {
-    /// What this shard knows of all shards; `None` if it is the only one, and always was. Its
-    /// revision is not set: see [`Self::told`].
+    /// This shard's table; `None` for a cluster that has never had other shards or a spread
+    /// keyspace. The table's revision is not set: see [`Self::told`].
     pub fn shard_table(&self) -> Option<&ShardTable> {
         self.shards.as_deref()
     }
 
-    /// The table as other shards get it.
+    /// The table that this shard sends to the others, with its present revision and settings.
     pub fn told(&self) -> Option<ShardTable> {
         let mut table = self.shard_table()?.clone();
         table.revision = self.revision;
@@ -111,7 +118,8 @@ impl Machine {
         self.keyspaces.get(&id).map_or_else(listed, |one| one.effective_cap).unwrap_or(0)
     }
 
-    /// Sets all that follows from the table.
+    /// Updates the state that derives from the table: whether sessions expire here, the partition
+    /// maps, and whether each keyspace is served, held unchanged, or hidden.
     pub(super) fn follow_table(&mut self) {
         let Some(table) = self.shards.clone() else { return };
         self.sessions.follow_first_shard(table.shard() != 0);

@@ -1,6 +1,7 @@
-//! What a recovered or empty cluster will have, once it has heard the other shards.
+//! Previews the data loss of a recovered or empty cluster, by learning the other shards' tables on
+//! a copy of its own.
 //!
-//! They may know that a keyspace has come to this shard, of which this cluster has no data. The
+//! The other shards may know that this shard owns a keyspace of which this cluster has no data. The
 //! keyspace then begins empty, and an operator must be told.
 
 use std::{
@@ -15,14 +16,14 @@ use super::{
 };
 use crate::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet, keyspace::Keyspace, partition};
 
-/// What a cluster will have.
+/// The keys that a cluster will serve, and the data that it has lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryPreview {
     /// The number of keys that it will serve.
     pub keys: u64,
     /// The names of its keyspaces of which it has no data, at least in some partitions.
     pub empty: Vec<String>,
-    /// For those that are spread, these partitions.
+    /// For each spread keyspace in `empty`, the partitions without data.
     pub empty_partitions: BTreeMap<String, PartitionSet>,
     /// For each numbered database, how many of its keys the cluster discards. A keyspace has
     /// adopted the database, and these keys have since moved to another shard or were dropped.
@@ -30,13 +31,15 @@ pub struct RecoveryPreview {
 }
 
 impl ShardTable {
-    /// Whether this cluster waits for a shard that has seen a cluster replaced. Otherwise it
-    /// serves already, or its shard is new.
+    /// Whether this cluster replaces a lost one, by the table of a shard that it waits for. That
+    /// shard's revision has then skipped `LOST_REVISIONS`. False if this cluster has heard the
+    /// shard already, or if no cluster was ever replaced.
     pub fn is_replacement(&self, told: &Self) -> bool {
         self.unheard().contains(&told.shard()) && told.revision >= LOST_REVISIONS
     }
 
-    /// How many keys of a numbered database stay on this shard under this table.
+    /// How many keys of a numbered database stay on this shard under this table. The database's
+    /// *heir* is a keyspace with the same name, which adopts its keys.
     fn kept_keys_of(&self, database: &Keyspace) -> u64 {
         let Some(heir) = self.id_of(&database.name) else {
             return if self.pending_drop(&database.name).is_some() { 0 } else { database.keys() };
@@ -47,12 +50,13 @@ impl ShardTable {
 }
 
 impl Machine {
-    /// What this state has after it has begun as a new cluster, and heard these shards.
+    /// The preview for this state, if it begins as a new cluster and learns these tables.
     pub fn outlook(&self, told: &[ShardTable]) -> RecoveryPreview {
         let Some(mut table) = self.shard_table().cloned() else {
             return RecoveryPreview { keys: self.keys(), ..RecoveryPreview::default() };
         };
         let (me, is_new) = (table.rules.me, table.installation.is_none());
+        // By keyspace, the partitions whose data this cluster keeps.
         let mut kept: BTreeMap<u32, _> =
             self.keyspaces.keys().map(|id| (*id, PartitionSet::ALL)).collect();
         table.begin_again(me.cluster);
@@ -66,6 +70,8 @@ impl Machine {
                 }
             }
         }
+        // An empty cluster in an existing installation has no data of "default". On shard 0, the
+        // databases that the other shards remember are lost, too.
         let mut lost_databases = BTreeSet::new();
         if is_new && table.installation.is_some_and(|first| first != me.cluster) {
             kept.remove(&0);
@@ -74,6 +80,7 @@ impl Machine {
         }
         let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
         let (mut outlook, mut heirs) = (RecoveryPreview::default(), BTreeSet::new());
+        // Count the numbered databases, and then all keyspaces that are not their heirs.
         for (_, database) in self.used_databases().filter(|(_, database)| database.keys() > 0) {
             let keys = table.kept_keys_of(database);
             outlook.keys += keys;

@@ -17,13 +17,15 @@ use crate::{
 /// Where the partitions of a spread keyspace are, as one shard knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionMap {
-    /// The shard that knows it.
+    /// The local shard, whose table this map comes from.
     shard: u32,
+    /// The shard of each partition.
     owners: [u8; PARTITIONS],
-    /// What that shard has, and what it serves of that.
+    /// The partitions of the local shard.
     pub(super) owned: PartitionSet,
+    /// The owned partitions that are not frozen; none while `is_closed`.
     pub(super) served: PartitionSet,
-    /// Whether that shard waits for the others.
+    /// Whether the local cluster is new or recovered, and has not yet heard all other shards.
     is_closed: bool,
     has_slot_rule: bool,
     splits_multi: bool,
@@ -45,12 +47,12 @@ impl PartitionMap {
         PartitionSet::ALL.iter().filter(|one| self.owner(*one) == shard).collect()
     }
 
-    /// The partitions of the shard that knows this map.
+    /// The partitions of the local shard.
     pub fn own(&self) -> PartitionSet {
         self.owned
     }
 
-    /// Divides some partitions by their shards.
+    /// Groups partitions by their owners: each shard with its subset.
     pub fn pieces(&self, mut partitions: PartitionSet) -> Vec<(u32, PartitionSet)> {
         let next = || {
             let shard = self.owner(partitions.first()?);
@@ -61,8 +63,8 @@ impl PartitionMap {
         std::iter::from_fn(next).collect()
     }
 
-    /// Whether what must be atomic needs keys of one slot. That holds unless an operator has
-    /// gathered all partitions on one shard.
+    /// Whether all keys of an atomic request must have one hash slot. That holds unless an operator
+    /// has gathered all partitions on one shard.
     pub fn has_slot_rule(&self) -> bool {
         self.has_slot_rule
     }
@@ -72,6 +74,8 @@ impl PartitionMap {
         self.splits_multi
     }
 
+    /// Checks that the local shard serves all `needed` partitions. `Apart` means that they have
+    /// several owners, or that one of several is frozen.
     fn check(&self, needed: PartitionSet) -> Result<(), Rejection> {
         let Some(partition) = (needed - self.served).first() else { return Ok(()) };
         let shard = self.owner(partition);
@@ -85,7 +89,7 @@ impl PartitionMap {
 }
 
 impl ShardTable {
-    /// `None` unless the keyspace is spread.
+    /// Builds the map of a keyspace's partitions; `None` unless the keyspace is spread.
     pub fn partition_map(&self, id: u32) -> Option<PartitionMap> {
         let (spread, shard) = (self.listed.get(&id)?.spread?, self.shard());
         let (mut owners, mut owned, mut served) =
@@ -107,7 +111,7 @@ impl ShardTable {
 }
 
 impl Machine {
-    /// `None` unless the keyspace is spread.
+    /// The map of a keyspace's partitions; `None` unless the keyspace is spread.
     pub fn partition_map(&self, keyspace: u32) -> Option<&Arc<PartitionMap>> {
         self.partition_maps.get(&keyspace)
     }
@@ -129,6 +133,7 @@ impl Machine {
     ) -> Result<(), Rejection> {
         let Some(table) = self.shard_table() else { return Ok(()) };
         if let Some(map) = self.partition_map(keyspace) {
+            // A request without keys goes to the owner of partition 0.
             let needed = Some(needed()).filter(|needed| !needed.is_empty());
             return map.check(needed.unwrap_or(PartitionSet::of(0)));
         }
@@ -136,7 +141,7 @@ impl Machine {
             self.check_first()?;
         }
         table.check_placement(keyspace)?;
-        // The other shards may know that "default" is spread.
+        // A cluster that waits for the other shards may yet learn that "default" is spread.
         let may_be_spread = keyspace == 0 && self.feature_level >= SPREAD_LEVEL;
         if may_be_spread && !table.unheard().is_empty() {
             return Err(Rejection::AwaitingShards);
@@ -174,7 +179,7 @@ impl Machine {
         }
     }
 
-    /// The same when the operation is applied.
+    /// [`Self::check_operation`] for apply, where tests can plant a bug.
     pub(crate) fn check_applicable(
         &self,
         keyspace: u32,

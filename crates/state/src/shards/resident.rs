@@ -1,10 +1,12 @@
-//! What the other shards keep of "default" and the numbered databases, and the policies with which
-//! a shard begins again.
+//! Lets eviction policies, and the list of used databases, survive the loss of a shard.
 //!
-//! These keyspaces reside on shard 0 and have no rows. Shard 0 therefore tells their policy, and
-//! which databases are used, and the other shards keep that in their tables. A cluster that
-//! replaces a lost one hears all shards, and some may have missed a change. Of the policies that it
-//! hears for one of its keyspaces, it takes the one that evicts least.
+//! "default" and the numbered databases are *resident*: they stay on shard 0, and have no rows in
+//! the table. Shard 0 therefore sends their policy, and which databases are used, and the other
+//! shards keep that in their tables.
+//!
+//! A cluster that replaces a lost one learns the tables of all shards, and some of these may have
+//! missed a change. Of the policies that it learns for one of its keyspaces, it takes the one that
+//! evicts least.
 
 use super::table::ShardTable;
 use crate::{DATABASES, Machine, Policy, database_number};
@@ -12,7 +14,8 @@ use crate::{DATABASES, Machine, Policy, database_number};
 /// The feature level from which a table has the [`Resident`] keyspaces.
 pub(crate) const RESIDENT_LEVEL: u32 = 6;
 
-/// "default" and the numbered databases. The default value is that of a new cluster.
+/// The settings of "default" and the numbered databases. The default value is that of a new
+/// cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Resident {
     /// The eviction policy that they share.
@@ -49,8 +52,9 @@ impl ShardTable {
         self.resident != Resident::default()
     }
 
-    /// Whether shard 0 tells other resident keyspaces than this shard keeps. A cluster that waits
-    /// has yet to take over what the other shards keep.
+    /// Whether `told` comes from shard 0 and has other resident settings than this table. A new
+    /// cluster of shard 0 does not count until it has heard all shards: it must first take over
+    /// their copies.
     pub(super) fn lacks_resident_of(&self, told: &Self) -> bool {
         told.shard() == 0 && told.unheard().is_empty() && self.resident != told.resident
     }

@@ -22,7 +22,7 @@
 //! A frozen keyspace is served again only after that decision.
 //!
 //! # A shard that lost its data
-//! A shard that was recovered from one survivor, or founded again, may lack steps that other shards
+//! A shard that was recovered from one survivor, or bootstrapped again, may lack steps that others
 //! have seen. It may also have steps that were never committed, because a survivor keeps its whole
 //! log. Such a shard is a new cluster. It serves, copies, freezes and decides nothing until every
 //! other shard has admitted it ([`Table::admit`]), and it has heard what they know
@@ -37,7 +37,8 @@
 //! own row and copy. News of the whole keyspace is news of each partition. So a spread changes no
 //! owner and no number, and needs no order among the shards. It is never undone.
 //!
-//! Batches and proposals are refused unless both shards have the same form of rows.
+//! Batches and proposals are refused unless both shards have the same *form* of rows: one for the
+//! whole keyspace, or one for each partition.
 //!
 //! The caller has one duty: a step that spreads a table must not be applied while the shard holds
 //! undivided records of the keyspace ([`Table::holds`]). A partition would move without them.
@@ -49,7 +50,7 @@ pub(crate) type ShardId = u32;
 /// The id of the cluster that a shard is at present.
 pub(crate) type ClusterId = [u8; 16];
 
-/// So many changes of a lost cluster may be unknown to all other shards. The new cluster skips
+/// The most changes of a lost cluster that all other shards may have missed. The new cluster skips
 /// their revisions, so that a version never names two values.
 ///
 /// A single cluster skips 2^32 after a recovery, because its survivor was hardly behind. Here the
@@ -92,7 +93,7 @@ pub(crate) struct Number {
 pub(crate) struct Owner {
     /// The shard.
     pub(crate) shard: ShardId,
-    /// Since which move.
+    /// The move that made or confirmed it as the owner.
     pub(crate) number: Number,
 }
 
@@ -148,8 +149,8 @@ pub(crate) struct Batch {
     pub(crate) run: u64,
     /// The number of batches before this one in the run.
     pub(crate) index: u64,
-    /// Set in the last batch after a freeze: the freeze's number. This batch also brings the locks,
-    /// the rights to fill, and the outcomes of sessions, in place of earlier ones.
+    /// Set in the last batch after a freeze: the freeze's number. With this batch, the copy also
+    /// has the final leases and outcomes of sessions.
     pub(crate) complete: Option<u64>,
 }
 
@@ -160,7 +161,7 @@ pub(crate) struct Proposal {
     pub(crate) part: Partition,
     /// The source.
     pub(crate) source: Sender,
-    /// What the source has in its table.
+    /// The freeze, as the source's table has it.
     pub(crate) freeze: Freeze,
 }
 
@@ -173,7 +174,7 @@ pub(crate) struct News {
     pub(crate) owners: Vec<(Partition, Owner)>,
 }
 
-/// A new cluster reports to another shard.
+/// A new cluster asks another shard to admit it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Claim {
     /// The new cluster.
@@ -245,7 +246,7 @@ pub(crate) enum Refusal {
     /// One shard must learn of the spread from the other.
     #[error("only one of the two shards knows that the keyspace is spread")]
     OtherForm,
-    /// The table has the answer.
+    /// The move is decided already, and this shard's row has the result.
     #[error("this shard knows a decision with this number or a higher one")]
     Decided,
     /// The sender's data was lost since, or this shard does not know the sender yet.
@@ -257,7 +258,7 @@ pub(crate) enum Refusal {
     /// The answer is late, or a repetition.
     #[error("this cluster does not wait for this answer")]
     NotAwaited,
-    /// The shard was recovered or founded.
+    /// The shard was recovered or bootstrapped.
     #[error("this cluster waits until every other shard has admitted it")]
     Closed,
 }
@@ -267,6 +268,7 @@ pub(crate) enum Refusal {
 pub(crate) struct Table {
     /// This shard.
     pub(crate) me: Sender,
+    /// The owner of each keyspace or partition.
     pub(crate) rows: BTreeMap<Partition, Row>,
     /// The keyspaces that are being copied to this shard. Nobody sees their records.
     pub(crate) copies: BTreeMap<Partition, Progress>,
@@ -279,7 +281,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// The table of a shard that is founded, for the first time or again.
+    /// The table of a shard that is bootstrapped, for the first time or again.
     ///
     /// `others` are all other shards of the installation. An operator can leave out shards that are
     /// lost for good.
@@ -450,7 +452,7 @@ impl Table {
     ///
     /// A new keyspace comes the same way: shard 0 names its first owner, with the number 0.
     ///
-    /// Returns what happens to the records of each keyspace whose owner was news.
+    /// Returns what happens to the records of each keyspace whose row has changed.
     ///
     /// # Errors
     /// If the sender lost its data since.
@@ -497,7 +499,7 @@ impl Table {
     /// Takes over all that another shard knows, after it has admitted this cluster. After the last
     /// answer, this shard serves its keyspaces.
     ///
-    /// Returns what happens to the records of each keyspace whose owner was news.
+    /// Returns what happens to the records of each keyspace whose row has changed.
     ///
     /// # Errors
     /// If the answer is meant for an earlier cluster of this shard, or if its sender lost its data
@@ -538,6 +540,7 @@ impl Table {
         }
     }
 
+    /// Refuses a partition of a keyspace that is not spread here, and the whole of one that is.
     fn check_form(&self, part: Partition) -> Result<(), Refusal> {
         let fits = self.is_spread(part.keyspace) == part.part.is_some();
         if fits { Ok(()) } else { Err(Refusal::OtherForm) }
@@ -571,6 +574,8 @@ impl Table {
         if self.replaced.contains(&sender.cluster) { Err(Refusal::Replaced) } else { Ok(()) }
     }
 
+    /// Takes over another shard's rows. If only one of the two tables has a keyspace spread, the
+    /// whole row stands for each partition.
     fn take_over_all(&mut self, owners: &[(Partition, Owner)]) -> Vec<(Partition, Records)> {
         let mut news = Vec::new();
         for &(told, owner) in owners {
@@ -588,7 +593,7 @@ impl Table {
         news
     }
 
-    /// Returns `None` if this shard knows as much.
+    /// Takes over one row; `None` unless its number is higher than the known one.
     fn take_over(&mut self, part: Partition, owner: Owner) -> Option<Records> {
         if self.rows.get(&part).is_some_and(|row| row.owner.number >= owner.number) {
             return None;

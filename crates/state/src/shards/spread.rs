@@ -1,12 +1,15 @@
-//! How a keyspace is spread, and the settings that all its shards share.
+//! Spreads a keyspace over shards, and changes the settings that all its shards share.
+//!
+//! To *divide* a keyspace is to sort its keys into one set of trees for each partition, within one
+//! shard. The keyspace is *spread* once each partition has its own row in the table of shards.
 //!
 //! 1. [`ShardStep::Divide`](super::ShardStep::Divide) lets new keys go to their partitions. Each
 //!    entry of the log transfers some older ones. Clients and other shards notice nothing.
-//! 2. The entry that transfers the last key gives each partition a row. The slot rule begins, and
-//!    partitions may move.
+//! 2. The entry that transfers the last key gives each partition a row. From then on, an atomic
+//!    request needs keys of one hash slot, and partitions may move.
 //!
-//! A shard that hears of a spread while it holds undivided keys of the keyspace, which a survivor
-//! or an abandoned copy can, divides them before it learns.
+//! A shard may hear of a spread while it holds undivided keys of the keyspace: after a recovery, or
+//! in an abandoned copy. It divides these keys before it learns the other shard's table.
 
 use super::table::{Listed, ShardTable, SpreadSettings, part};
 use crate::{
@@ -19,8 +22,9 @@ use crate::{
 
 /// The fewest and the most keys that an entry transfers to their partitions, for each keyspace.
 const DIVIDED_KEYS: (i64, i64) = (32, 1024);
-/// An entry with commands transfers so many for each millisecond since the entry before it. With a
-/// fixed number, a leader that makes many small entries would have little time left for clients.
+/// The keys that an entry with commands transfers for each millisecond since the previous entry.
+/// With a fixed number, a leader that makes many small entries would have little time left for
+/// clients.
 const DIVIDED_KEYS_PER_MS: i64 = 48;
 
 impl Machine {
@@ -35,6 +39,7 @@ impl Machine {
             return Ok(());
         }
         self.check_placement(id, || PartitionSet::ALL)?;
+        // A keyspace that is moving cannot be spread.
         if table.placement(id).is_some_and(|one| one.target().is_some()) {
             return Err(Rejection::OutOfStep);
         }
@@ -48,8 +53,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Begins to divide the keys that keep this shard from learning a table. Returns whether there
-    /// are any.
+    /// Begins to divide each keyspace that the other shard knows as spread, and that has undivided
+    /// keys here. Returns whether there is any: this shard must not learn that table yet.
     pub(super) fn divide_before(&mut self, table: &mut ShardTable, told: &ShardTable) -> bool {
         let mut has_any = false;
         for (id, spread) in told.listed.iter().filter_map(|(id, one)| Some((id, one.spread?))) {
@@ -84,7 +89,8 @@ impl Machine {
         }
     }
 
-    /// Gives each partition the arrival of its keyspace, which has just got its rows.
+    /// Ends the division of a keyspace whose partitions have just got their rows. Each partition
+    /// inherits the keyspace's [`Arrival`]: the revisions of its move to this shard.
     pub(super) fn note_spread(&mut self, table: &mut ShardTable, id: u32) {
         table.dividing.remove(&id);
         let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
@@ -101,7 +107,8 @@ impl Machine {
         self.keyspaces.get(&id).map(|keyspace| keyspace.counts_at(None).0)
     }
 
-    /// The keyspaces with which the next entry goes on.
+    /// The keyspaces for which the next entry has work: they have undivided keys, or are served and
+    /// ready for their rows.
     fn to_divide(&self) -> impl Iterator<Item = u32> {
         let may_go_on = |one: &Keyspace| {
             one.is_dividing() || one.is_divided() && one.standing == Standing::Served
@@ -114,7 +121,9 @@ impl Machine {
         self.to_divide().next().is_some()
     }
 
-    /// Does an entry's part of each spread. `passed_ms` is `None` for an entry without commands.
+    /// Advances each spread by one entry: transfers some keys, and after the last key gives each
+    /// partition a row. `passed_ms` is the time since the previous entry. It is `None` for an entry
+    /// without commands, which transfers the most keys.
     pub(crate) fn divide_and_spread(&mut self, passed_ms: Option<i64>, hash: &mut EntryHash) {
         let count = passed_ms.unwrap_or(i64::MAX).saturating_mul(DIVIDED_KEYS_PER_MS);
         for id in self.to_divide().collect::<Vec<_>>() {
@@ -136,7 +145,8 @@ impl Machine {
         }
     }
 
-    /// Changes the settings of a spread keyspace. All other shards learn them.
+    /// Changes the settings of a spread keyspace at a new revision, so that all other shards adopt
+    /// them.
     pub(super) fn change_spread(
         table: &mut ShardTable,
         id: u32,

@@ -1,7 +1,11 @@
 //! The commands that change the table of shards, and what they do to the keyspaces.
 //!
-//! [`rules`] decides who has a keyspace. This file adds what the rules leave to their
-//! caller: names and settings, drops, the records, and sessions.
+//! [`rules`] decides who has a keyspace. This file adds what the rules leave to their caller: names
+//! and settings, drops, the records, and sessions.
+//!
+//! [`Machine::take_step`] applies a [`ShardStep`]: it changes a draft of the table, adopts or drops
+//! records as the rules say, and installs the draft. A new or recovered cluster *waits*: it serves
+//! nothing until it has *heard* every other shard, that is, learned that shard's table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,16 +37,16 @@ use crate::{
 /// A step of a shard's leader, or of another shard. Each may be repeated at any time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShardStep {
-    /// From now on, this cluster is the shard.
+    /// Accept a cluster as the present one of another shard.
     Admit {
         /// The number of the shard.
         shard: u32,
         /// The cluster that has answered at its address.
         cluster: [u8; 16],
-        /// The one that this shard knew before it asked there.
+        /// The cluster that this shard knew under that number before it asked.
         replaces: Option<[u8; 16]>,
     },
-    /// Take over what another shard knows.
+    /// Merge another shard's table into this one.
     Learn(Box<ShardTable>),
     /// Serve nothing until all other shards are heard again, because one of them knows an earlier
     /// cluster of this shard.
@@ -58,11 +62,11 @@ pub enum ShardStep {
         /// The shard.
         shard: u32,
     },
-    /// Note where a keyspace of this shard should move.
+    /// Request or cancel the move of a keyspace of this shard.
     Want {
         /// The keyspace.
         keyspace: u32,
-        /// The target; `None` gives a move up.
+        /// The target; `None` cancels the move.
         target: Option<u32>,
     },
     /// Stop serving a keyspace until the target has decided.
@@ -98,7 +102,7 @@ pub enum ShardStep {
         /// The run to which the copy belongs.
         run: u64,
     },
-    /// Take writes of a session that is open on shard 0.
+    /// Accept writes of a session that is open on shard 0.
     AdoptSession {
         /// Its id.
         session: u64,
@@ -107,7 +111,8 @@ pub enum ShardStep {
     },
     /// Close sessions that shard 0 has closed.
     ForgetSessions(Vec<u64>),
-    /// Keep sessions that are used on other shards open, each for so many milliseconds.
+    /// Keep sessions open that are used on other shards: the id of each, and a time in
+    /// milliseconds.
     KeepSessions(Vec<(u64, u64)>),
     /// Begin to spread a keyspace of this shard.
     Divide {
@@ -120,14 +125,15 @@ pub enum ShardStep {
     SetSpread {
         /// The keyspace.
         keyspace: u32,
-        /// As before.
+        /// See [`PartitionMap::splits_multi`](super::PartitionMap::splits_multi).
         splits_multi: bool,
         /// The shard to which all partitions should move; `None` to spread them again.
         gathers_at: Option<u32>,
     },
-    /// Say how many shards should have data. Only shard 0 does.
+    /// Set how many shards should have data. Only shard 0 accepts this.
     SetActive(u32),
-    /// Give a cluster without other shards a table, for the rows of partitions. This is its id.
+    /// Give a cluster without other shards a table, for the rows of partitions. The field is the
+    /// cluster's id.
     BeginTable([u8; 16]),
     /// Note that the cluster of another shard has served this one.
     Served {
@@ -172,12 +178,13 @@ impl From<rules::Refusal> for Rejection {
 }
 
 impl ShardTable {
-    /// Waits for all other shards, as this cluster.
+    /// Gives the table this cluster id, and makes it wait for all other shards.
     pub(super) fn begin_again(&mut self, cluster: [u8; 16]) {
         let others = self.addresses.keys().copied().filter(|other| *other != self.shard());
         self.rules = self.rules.clone().recover(cluster, others.collect());
     }
 
+    /// Adds a new keyspace, which `shard` owns.
     fn list(&mut self, id: u32, name: &str, cap: u64, policy: Policy, shard: u32) {
         let owner = Owner { shard, number: Number::default() };
         self.rules.rows.insert(part(id, None), Row { owner, freeze: None });
@@ -185,6 +192,7 @@ impl ShardTable {
         self.listed.insert(id, Listed { name, cap, policy, wanted: None, spread: None });
     }
 
+    /// Removes a keyspace with its rows and copies.
     fn unlist(&mut self, id: u32) {
         self.listed.remove(&id);
         self.dividing.remove(&id);
@@ -192,7 +200,9 @@ impl ShardTable {
         self.rules.copies.retain(|of, _| of.keyspace != id);
     }
 
-    /// Checks that this shard may learn a table.
+    /// Checks that this shard may learn a table. It must come from another shard of this
+    /// installation. Unless this cluster waits for that shard, the sender must be admitted, and
+    /// must not wait itself.
     fn check_teller(&self, told: &Self) -> Result<(), Rejection> {
         let (from, me) = (told.rules.me, self.rules.me);
         let hears = self.unheard().contains(&from.shard);
@@ -209,7 +219,8 @@ impl ShardTable {
         Ok(())
     }
 
-    /// Takes over what another shard knows. Returns what happens to the records of keyspaces.
+    /// Merges another shard's table into this one. Returns what happens to the records of
+    /// keyspaces.
     pub(super) fn learn(
         &mut self,
         told: &Self,
@@ -218,13 +229,16 @@ impl ShardTable {
         self.check_teller(told)?;
         let (from, me) = (told.rules.me, self.rules.me);
         let hears = self.unheard().contains(&from.shard);
-        // A survivor of shard 0 may have given an id to a keyspace that was never committed.
+        // A keyspace is gone if the sender has seen its id and no longer lists it. It is also gone
+        // if an awaited sender has another name for the id: a survivor of shard 0 may have given
+        // that id to a keyspace that was never committed.
         let is_other = |id: &u32, name: &str| {
             told.listed.get(id).map_or(told.has_seen(*id), |theirs| hears && theirs.name != name)
         };
         let gone =
             self.listed.iter().filter(|(id, listed)| **id != 0 && is_other(id, &listed.name));
         let gone: BTreeSet<u32> = gone.map(|(id, _)| *id).collect();
+        // Ignore the sender's rows of keyspaces that this shard knows as dropped.
         let exists = |id: u32| id == 0 || self.listed.contains_key(&id) || !self.has_seen(id);
         let owners = told.rules.rows.iter().filter(|(part, _)| exists(part.keyspace));
         let owners: Vec<_> = owners.map(|(part, row)| (*part, row.owner)).collect();
@@ -239,6 +253,7 @@ impl ShardTable {
         } else {
             self.rules.learn(&News { from, owners: owners.clone() })?
         };
+        // Take over new keyspaces and later settings, but keep a move that was requested here.
         for id in owners.iter().map(|(part, _)| part.keyspace).collect::<BTreeSet<_>>() {
             let Some(theirs) = told.listed.get(&id) else { continue };
             let own = self.listed.get(&id);
@@ -263,12 +278,12 @@ impl ShardTable {
 }
 
 impl Machine {
-    /// A copy of the table, to change it. [`Self::keep_table`] makes it count.
+    /// A copy of the table, to change it. [`Self::keep_table`] installs the result.
     pub(super) fn draft_table(&self) -> Result<ShardTable, Rejection> {
         self.shard_table().cloned().ok_or(Rejection::OutOfStep)
     }
 
-    /// Makes a changed table the one of the state.
+    /// Installs a changed table in the state, and updates all that derives from it.
     pub(super) fn keep_table(&mut self, table: ShardTable, hash: &mut EntryHash) {
         let mut table = table.at_level(self.feature_level);
         table.forget_complete_drops();
@@ -305,6 +320,7 @@ impl Machine {
         let ShardTable { rules, addresses, .. } = &mut table;
         rules.clusters.retain(|other, _| addresses.contains_key(other));
         rules.unheard.retain(|other| addresses.contains_key(other));
+        // A new cluster, or one with a new id, must first hear all other shards.
         if !self.open || table.cluster() != cluster {
             table.begin_again(cluster);
         }
@@ -312,7 +328,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// The table of a cluster that has all keyspaces so far.
+    /// The first table of a cluster, which owns all its keyspaces.
     fn first_table(&self, me: Sender) -> ShardTable {
         let mut table = ShardTable {
             rules: Table::found(me, BTreeSet::new()),
@@ -404,7 +420,7 @@ impl Machine {
         }
     }
 
-    /// Removes a keyspace or its copy at once, because it may return with the next entry.
+    /// Removes a keyspace or its copy at once, because the next entry may bring the same id back.
     pub(crate) fn discard_keyspace(&mut self, id: u32) {
         let Some(mut gone) = self.keyspaces.remove(&id) else { return };
         gone.clear();
@@ -414,7 +430,7 @@ impl Machine {
         self.claims.forget(id, PartitionSet::ALL);
     }
 
-    /// The same for a keyspace or one of its partitions.
+    /// Removes the records and leases of a keyspace, or of one of its partitions.
     pub(super) fn discard(&mut self, Partition { keyspace: id, part: place }: Partition) {
         let Some(number) = place else { return self.discard_keyspace(id) };
         let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
@@ -433,18 +449,20 @@ impl Machine {
         }
     }
 
-    /// Fails the large transactions that began before a partition came, left or was frozen. They
-    /// name what they have read only by hashes.
+    /// Fails the hashed read sets from before a partition came, left or was frozen. Hashes do not
+    /// show which partitions a transaction has read.
     fn fence(&mut self, of: Partition) {
         if let Some(keyspace) = self.keyspaces.get_mut(&of.keyspace).filter(|_| of.part.is_some()) {
             keyspace.arrival.since = self.revision;
         }
     }
 
-    /// Does to the records of a keyspace or a partition what the rules say.
+    /// Keeps, adopts or drops the records of a keyspace or a partition, as the rules have decided.
+    /// If this shard becomes the owner, it records the revision of the arrival.
     fn settle(&mut self, table: &mut ShardTable, of: Partition, records: Records) {
         let (id, at) = (of.keyspace, self.revision);
         if records == Records::Drop {
+            // Watches still need the last changes before the freeze.
             self.keep_departure(id, of.part);
             self.discard(of);
         }
@@ -477,11 +495,14 @@ impl Machine {
         if let Some(done) = self.step_of_sessions(step, hash) {
             return done.map(|()| Outcome::Done);
         }
+        // Only an open cluster without a table begins one, as shard 0.
         if let (&ShardStep::BeginTable(cluster), None, true) = (step, &self.shards, self.open) {
             return self.set_shards(0, cluster, &BTreeMap::new(), hash);
         }
         let (mut table, mut revision) = (self.draft_table()?, self.revision);
+        // Whether this cluster learns here that it replaces a lost one.
         let hears_of_a_loss = matches!(step, ShardStep::Learn(told) if table.is_replacement(told));
+        // The keyspaces and partitions whose records must follow the table.
         let mut changed = Vec::new();
         match step {
             &ShardStep::Admit { shard, cluster, replaces } => {
@@ -493,11 +514,14 @@ impl Machine {
             }
             ShardStep::Learn(told) => {
                 table.check_teller(told)?;
+                // Undivided keys come first. A repetition of this step then learns the table.
                 if self.divide_before(&mut table, told) {
                     self.keep_table(table, hash);
                     return Ok(Outcome::Done);
                 }
                 changed = table.learn(told, &mut revision)?;
+                // The drop of a spread keyspace takes a revision here too, so that a backup can
+                // stop before it.
                 let drops = self.partition_maps.keys().any(|id| table.has_dropped(*id));
                 revision += u64::from(drops && self.feature_level >= DROP_REVISION_LEVEL);
                 for id in told.spread_keyspaces() {
@@ -531,7 +555,8 @@ impl Machine {
             ShardStep::Create { name, cap, policy, shard } => {
                 self.check_creation(name)?;
                 self.check_nothing_to_adopt(name)?;
-                // Shard 0 checks its own room, with the operation that creates a keyspace there.
+                // The owner must be another, admitted shard. A keyspace on shard 0 is created by
+                // `CreateKeyspace`, which also checks the memory.
                 table.cluster_of(*shard).ok_or(Rejection::OutOfStep)?;
                 let id = self.next_keyspace;
                 self.note_creation(name, *cap, *policy, *shard, hash);
@@ -541,6 +566,7 @@ impl Machine {
                 if table.is_spread(keyspace) || table.is_dividing(keyspace) && target.is_some() {
                     return Err(Rejection::OutOfStep);
                 }
+                // A move can be cancelled even after its freeze.
                 match table.check_placement(keyspace) {
                     Err(Rejection::Frozen) if target.is_none() => {}
                     checked => checked?,
@@ -563,6 +589,7 @@ impl Machine {
                 self.fence(of);
             }
             &ShardStep::Decide { keyspace, partition, number, shard, cluster } => {
+                // The keyspace must exist.
                 table.listed.get(&keyspace).ok_or(Rejection::OutOfStep)?;
                 let (source, freeze) =
                     (Sender { shard, cluster }, Freeze { number, target: table.shard() });
@@ -585,7 +612,8 @@ impl Machine {
             | ShardStep::KeepSessions(_) => {}
         }
         self.revision = revision;
-        // The keyspace "default" has no arrival that would end the watches of the lost cluster.
+        // End the watches of the lost cluster. A keyspace that moved here ends them by its arrival,
+        // but "default" has none.
         if hears_of_a_loss && self.feature_level >= 4 {
             self.history = History::from(Position::after(revision));
         }

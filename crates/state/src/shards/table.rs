@@ -1,4 +1,10 @@
-//! What a shard knows of all shards and keyspaces. Shards tell each other their whole tables.
+//! The table of shards: their addresses, and the owner and settings of each keyspace. This file has
+//! the type and its queries; `steps` changes it.
+//!
+//! Shards *tell* (send) each other their whole tables, and *learn* (merge) them. In the methods
+//! below, `told` is the table of another shard, and `lacks_*` says whether it has newer facts. A
+//! *row* names the owner of a keyspace, or of one partition of a spread keyspace. To *divide* a
+//! keyspace is to sort its keys into partitions before it is spread.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,33 +32,37 @@ pub struct ShardTable {
     pub(super) dividing: BTreeMap<u32, bool>,
     /// The dropped keyspaces that other shards may still serve, by id.
     pub(super) drops: BTreeMap<u32, PendingDrop>,
+    /// The times that decide whether a recovered cluster may serve.
     pub(super) takeover: TakeoverTimes,
-    /// As shard 0 has last told them. Shard 0 itself sets this only in the table that it tells.
+    /// The settings of "default" and the numbered databases, as shard 0 has last told them. Shard 0
+    /// itself sets this only in the table that it tells.
     pub(super) resident: Resident,
     /// The revision at which shard 0 has last said how many shards are active, and that number.
     pub(super) active: Option<(u64, u32)>,
-    /// This shard has seen all lower ids.
+    /// The id of the next new keyspace. This shard has seen all lower ids.
     pub(super) next_keyspace: u32,
     /// The state's revision when the table was told; 0 in the state itself.
     pub(super) revision: u64,
 }
 
-/// A keyspace, wherever it is.
+/// The name and the settings of a keyspace, on whichever shard it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Listed {
     pub(super) name: String,
-    /// With these settings it begins again if its shard loses all data.
+    /// The max memory. If its shard loses all data, the keyspace begins again with this and
+    /// `policy`.
     pub(super) cap: u64,
     pub(super) policy: Policy,
     /// The shard to which it should move. Only its owner knows.
     pub(super) wanted: Option<u32>,
+    /// `None` unless the keyspace is spread.
     pub(super) spread: Option<SpreadSettings>,
 }
 
-/// What a spread keyspace has besides. The owner of partition 0 changes it.
+/// The further settings of a spread keyspace. The owner of partition 0 changes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SpreadSettings {
-    /// Of the last change, also of the cap or the policy. The highest one counts.
+    /// The revision of the last change, also of the cap or the policy. The highest one wins.
     pub(super) revision: u64,
     /// See [`PartitionMap::splits_multi`](super::PartitionMap::splits_multi).
     pub(super) splits_multi: bool,
@@ -119,7 +129,7 @@ impl ShardTable {
         &self.addresses
     }
 
-    /// The cluster that this shard has admitted as another one.
+    /// The id of the cluster that this shard has admitted for another shard.
     pub fn cluster_of(&self, shard: u32) -> Option<[u8; 16]> {
         self.rules.clusters.get(&shard).copied()
     }
@@ -145,7 +155,7 @@ impl ShardTable {
         self.placement_at(id, None)
     }
 
-    /// The same, or where a partition of a spread keyspace is.
+    /// Where a whole keyspace is, or one partition of a spread keyspace.
     pub fn placement_at(&self, id: u32, partition: Option<u8>) -> Option<Placement<'_>> {
         let (Listed { name, cap, policy, wanted, spread }, row) =
             (self.listed.get(&id)?, self.rules.rows.get(&part(id, partition))?);
@@ -161,12 +171,12 @@ impl ShardTable {
         Some(Placement { id, partition, name, cap, policy, shard, wanted, frozen })
     }
 
-    /// All keyspaces that are not spread but "default", by id.
+    /// The placements of all keyspaces, except "default" and spread ones, by id.
     pub fn placements(&self) -> impl Iterator<Item = Placement<'_>> {
         self.listed.keys().filter_map(|id| self.placement(*id))
     }
 
-    /// The same, and all partitions of the others.
+    /// The placements of [`Self::placements`], and those of all partitions of spread keyspaces.
     pub fn all_placements(&self) -> impl Iterator<Item = Placement<'_>> {
         self.rules.rows.keys().filter_map(|row| self.placement_at(row.keyspace, row.part))
     }
@@ -176,7 +186,7 @@ impl ShardTable {
         self.rules.is_spread(id)
     }
 
-    /// The keyspaces that have.
+    /// The ids of all spread keyspaces.
     pub fn spread_keyspaces(&self) -> impl Iterator<Item = u32> {
         self.listed.iter().filter(|(_, listed)| listed.spread.is_some()).map(|(id, _)| *id)
     }
@@ -292,7 +302,8 @@ impl ShardTable {
         row.map(|row| row.owner.shard).or_else(|| is_resident().then_some(0))
     }
 
-    /// Gives "default" the row that the rules spread, if that is this keyspace.
+    /// If `id` is that of "default", adds its row. "default" has none until it is spread, and the
+    /// rules need a row to split.
     pub(super) fn give_default_a_row(&mut self, id: u32) {
         if id == 0 && !self.is_spread(0) {
             let owner = Owner { shard: 0, number: Number::default() };
@@ -300,9 +311,10 @@ impl ShardTable {
         }
     }
 
-    /// For a keyspace that is not spread.
+    /// Checks that this shard serves a keyspace that is not spread. An unknown keyspace passes.
     pub(super) fn check_placement(&self, keyspace: u32) -> Result<(), Rejection> {
-        // Even a cluster that waits may pass a request on: the other shard knows what it has.
+        // Even a cluster that waits for the other shards may forward a request: the receiver checks
+        // it.
         match (self.owner(keyspace, None), self.rules.access(Partition::whole(keyspace))) {
             (Some(shard), _) if shard != self.shard() => Err(Rejection::Elsewhere { shard }),
             _ if keyspace == 0 => Ok(()),
@@ -312,7 +324,8 @@ impl ShardTable {
         }
     }
 
-    /// Whether another shard has later settings of a keyspace.
+    /// Whether another shard has later settings of a keyspace. Those of a spread keyspace have a
+    /// revision. Otherwise only the owner's settings count.
     pub(super) fn lacks_settings_of(&self, told: &Self, id: u32) -> bool {
         let (Some(own), Some(theirs)) = (self.listed.get(&id), told.listed.get(&id)) else {
             return false;
@@ -364,8 +377,8 @@ impl ShardTable {
             || self.rules.rows.iter().any(is_later)
     }
 
-    /// The addresses after a leader has proposed those of its settings. A shard that has a
-    /// keyspace, or is about to get one, stays even if the settings lack it.
+    /// The addresses after a leader has proposed `set`, from its configuration. A shard that has a
+    /// keyspace, or is about to get one, stays even if `set` lacks it.
     pub fn addresses_with(&self, set: &BTreeMap<u32, Vec<String>>) -> BTreeMap<u32, Vec<String>> {
         let used = self.used_shards();
         let kept = self.addresses.iter().filter(|(shard, _)| used.contains(shard));

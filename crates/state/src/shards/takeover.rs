@@ -1,8 +1,10 @@
-//! What a table keeps to decide whether a recovered cluster may take over its shard.
+//! The times in a table that decide whether a recovered cluster may take over its shard. It must
+//! not if the old cluster has served since the recovery, because those writes would be lost.
 //!
 //! The recovered cluster keeps the date of its recovery until all other shards have admitted it.
-//! Those keep the time at which each cluster last began to serve them. The service compares the
-//! two, and no step depends on either.
+//! The other shards keep the time at which each cluster last began to serve them. Only
+//! `src/service/routing/takeover.rs` compares the two; no step of the state machine depends on
+//! them.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! Tombstones: what a table keeps of things that must not come back.
+//! Tombstones: the table's records of replaced clusters and dropped keyspaces, which must not come
+//! back. This file also decides whether to trust the table of another shard (`told`).
 //!
 //! The ids of replaced clusters stay for ever. Shards learn them from each other, so they outlast
 //! the loss of a shard.
@@ -21,6 +22,7 @@ pub const TOMBSTONE_LEVEL: u32 = 5;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PendingDrop {
     pub(super) name: String,
+    /// The shards that have not confirmed the drop.
     pub(super) awaited: BTreeSet<u32>,
 }
 
@@ -41,7 +43,9 @@ impl ShardTable {
         self.rules.replaced.contains(&cluster)
     }
 
-    /// Whether the cluster of another shard is admitted, or may be.
+    /// Whether the sender of a table is admitted, or may be. A replaced cluster never is. A cluster
+    /// may follow the known one of its shard if it waits for this shard, or if the known one was
+    /// replaced.
     pub fn accepts(&self, told: &Self) -> bool {
         let may_follow = |known| {
             known == told.cluster()
@@ -52,8 +56,8 @@ impl ShardTable {
         !self.is_replaced(told.cluster()) && self.cluster_of(told.shard()).is_none_or(may_follow)
     }
 
-    /// Whether a shard that has admitted this cluster now serves beside another one in its place.
-    /// This table must be the earlier of the two.
+    /// Whether a shard that once admitted this cluster now serves with another cluster in this
+    /// one's place. `self` must have been read before `told`.
     pub fn is_disowned_by(&self, told: &Self) -> bool {
         let is_rival = |known| known != self.cluster() && !self.is_replaced(known);
         self.cluster_of(told.shard()) == Some(told.cluster())
@@ -63,7 +67,8 @@ impl ShardTable {
     }
 
     /// Whether this shard has missed a replacement that another one has seen, for example while it
-    /// was removed. Both tables need their revisions.
+    /// was removed. Each replacement skips `LOST_REVISIONS`. Both tables must be as shards send
+    /// them: the table in the state has no revision.
     pub fn has_missed_a_replacement(&self, other: &Self) -> bool {
         self.revision + LOST_REVISIONS / 2 <= other.revision
     }
@@ -95,7 +100,8 @@ impl ShardTable {
         !told.rules.replaced.is_subset(&self.rules.replaced) || self.drops.iter().any(is_confirmed)
     }
 
-    /// Takes over the tombstones of another shard, before its keyspaces.
+    /// Merges the tombstones of another shard, and records the drops that it confirms. Call it
+    /// before dropped keyspaces leave this table.
     pub(super) fn learn_tombstones(&mut self, told: &Self) {
         self.rules.replaced.extend(&told.rules.replaced);
         for (id, pending) in &told.drops {
@@ -121,7 +127,7 @@ impl ShardTable {
         self.drops.entry(id).or_insert(new).awaited.extend(owners);
     }
 
-    /// Forgets the drops that no other shard of the installation lacks.
+    /// Forgets the drops that all other shards of the installation have confirmed.
     pub(super) fn forget_complete_drops(&mut self) {
         let (me, addresses) = (self.shard(), &self.addresses);
         self.drops.retain(|_, pending| {

@@ -1,4 +1,9 @@
 //! Reads a snapshot section by section into a new state.
+//!
+//! The parent module describes the format. Each `take_*` function reads one kind of section or
+//! item, and refuses all that could break an invariant of the state. Lists must be strictly
+//! ascending across sections, so the decoder remembers the last item of each. A *place* is such a
+//! sort key, or the partition of a key.
 
 use bytes::Bytes;
 
@@ -43,27 +48,30 @@ const MAX_ELEMENT_BYTES: u64 = 1 << 62;
 /// complete.
 #[derive(Debug, Default)]
 pub struct SnapshotDecoder {
+    /// The state so far.
     machine: Machine,
     /// The last known kind of section; 0 before the first.
     last: u16,
     /// Number of sections so far, including skipped ones.
     sections: u64,
+    /// The checksum over the checksums of these sections.
     chain: u32,
     /// Keys and bytes per keyspace, as announced by the keyspaces section.
     announced: BTreeMap<u32, (u64, u64)>,
     /// The bytes of elements that the summaries of all entries so far announce.
     element_bytes: u64,
-    /// The keyspace, the place and the key of the last entry.
+    /// The keyspace, the partition and the key of the last entry.
     last_entry: (u32, TreeGroup, Bytes),
-    /// The last session and outcome.
+    /// The id of the last session, and the sequence of its last outcome, or 0.
     last_session: Option<(u64, u64)>,
     /// The keyspace and the chunk of the last ghost section.
     last_ghost: Option<(u32, u64)>,
-    /// The keyspace and the order of the key whose elements came last.
+    /// The keyspace, the partition and the eviction order of the key whose elements came last.
     last_elements: Option<(u32, TreeGroup, u64)>,
-    /// The place of the last claim.
+    /// The key of the last lease.
     last_claim: Bytes,
-    /// Changes, with their keys, that lack their new record.
+    /// The changes of the watch history, with their keys. They lack their new records until
+    /// [`Self::complete_changes`].
     changes: Vec<(Vec<u8>, KeyChange)>,
     /// The beginning of a section that comes in fragments.
     fragments: Vec<u8>,
@@ -107,8 +115,9 @@ impl SnapshotDecoder {
         self.announced.values().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
-    /// The memory that must be free for the next fragment of a section, because the last one copies
-    /// its value. A verifier needs room only for the missing fragments.
+    /// The memory that must be free before the next fragment: the size of the whole section,
+    /// because its value is copied after the last fragment. A verifier needs only the missing
+    /// fragments.
     pub fn pending_bytes(&self) -> u64 {
         let whole = announced_bytes(&self.fragments).unwrap_or(0);
         whole.saturating_sub(if self.skips_data { self.fragments.len() } else { 0 }) as u64
@@ -140,6 +149,8 @@ impl SnapshotDecoder {
         }
     }
 
+    /// Checks and reads one section. `is_joined` says that it was assembled from fragments, and so
+    /// cannot be a fragment itself.
     fn take(&mut self, bytes: &Bytes, is_joined: bool) -> Result<(), SnapshotError> {
         let place = self.sections;
         let Section { kind, version, required, crc, payload } = Section::parse(bytes, place)?;
@@ -157,6 +168,7 @@ impl SnapshotDecoder {
             && (matches!(kind, HEADER..=FLOORS | END) || kind == ASSEMBLY && has_large);
         if known {
             self.check_order(kind)?;
+            // A verifier skips the sections that hold data.
             if !(self.skips_data && matches!(kind, SESSIONS..=STAGED | FLOORS | ASSEMBLY)) {
                 let mut reader = Reader::new(name(kind), payload);
                 self.take_known(kind, &mut reader)?;
@@ -171,13 +183,15 @@ impl SnapshotDecoder {
         Ok(())
     }
 
+    /// Collects a fragment, and reads the whole section after the last one.
     fn take_fragment(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
         let most = 2 * ValueLimit::MOST.message_bytes();
         let (flags, part) = match payload {
             [flags @ (0 | IS_LAST), part @ ..] if self.fragments.len() < most => (*flags, part),
             _ => return Err(SnapshotError::Inconsistent("the fragments of a section are wrong")),
         };
-        // A buffer that doubles leaves as much again in freed pages, which stay resident a while.
+        // Reserve the whole size at once. A buffer that doubles would leave as much again in freed
+        // pages, which stay resident a while.
         if self.fragments.is_empty() && part.len() == USUAL_SECTION_BYTES {
             self.fragments.reserve_exact(announced_bytes(part).unwrap_or(0).min(most));
         }
@@ -189,8 +203,8 @@ impl SnapshotDecoder {
         self.take(&whole, true)
     }
 
-    /// Sections come in the order of their kinds. Those from the sessions on repeat, and those
-    /// after the changes may be missing.
+    /// Sections come in the order of their kinds. The kinds from `SESSIONS` to `STAGED` may repeat,
+    /// and those after `WATCH` may be missing.
     fn check_order(&self, kind: u16) -> Result<(), SnapshotError> {
         let follows = match kind {
             END => (WATCH..=ASSEMBLY).contains(&self.last),
@@ -362,7 +376,7 @@ impl SnapshotDecoder {
                 let expires = flags & HAS_DEADLINE != 0;
                 let deadline = if expires { Some(reader.signed()?) } else { None };
                 let value = reader.bytes()?;
-                // Nobody asks for the place of an old record.
+                // An old record is in no eviction queue, so its order is 0.
                 Some(record(reader, &key, &value, flags, version, deadline, 0)?)
             };
             let change = KeyChange::new(at, keyspace, cause, before);
@@ -442,6 +456,7 @@ impl SnapshotDecoder {
         let Some(keyspace) = self.machine.keyspaces.get_mut(&id) else {
             return Err(reader.inconsistent("its keyspace does not exist"));
         };
+        // 0 means the undivided keys, and any other number is 1 + a partition.
         let trees = if keyspace.is_divided() { reader.varint()?.checked_sub(1) } else { None };
         let Ok(trees) = trees.map(u8::try_from).transpose() else {
             return Err(reader.inconsistent("its partition does not exist"));
@@ -479,6 +494,7 @@ impl SnapshotDecoder {
         keyspace.ghost.decode_chunk(place.1 as usize, reader)
     }
 
+    /// Checks the totals of the end marker, and completes the watch history.
     fn take_end(&mut self, reader: &mut Reader) -> Result<(), SnapshotError> {
         let totals = |reader: &mut Reader| -> Result<_, DecodeError> {
             Ok((reader.varint()?, (reader.varint()?, reader.varint()?), reader.u32_le()?))
@@ -603,6 +619,7 @@ fn record(
         IS_COLLECTION => Summary::decode(value)
             .map(|summary| summary.value_type)
             .ok_or_else(|| reader.inconsistent("the summary of a collection is damaged"))?,
+        // Both flags: a packed collection, whose value begins with its type.
         _ => {
             let small = value.split_first().and_then(|(value_type, packed)| {
                 Some((Summary::of_packed(ValueType::of_elements(*value_type)?, packed)?, packed))

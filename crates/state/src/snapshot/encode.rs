@@ -1,7 +1,8 @@
 //! Writes a snapshot section by section, in the order of the sections.
 //!
-//! The first seven sections occur once and describe the machine. Each of the others holds as many
-//! items of a long list as fit, so a list takes several sections.
+//! The parent module describes the format. The first seven sections occur once and describe the
+//! machine. Most of the others hold as many items of a long list as fit, so a list takes several
+//! sections.
 
 use std::{
     iter::{self, FusedIterator},
@@ -39,11 +40,15 @@ pub struct Sections {
     parts: Box<dyn Iterator<Item = SectionWriter>>,
     /// The keys and the bytes of the state.
     totals: [u64; 2],
-    /// The rest of a section that comes in fragments, and the size above which one does.
+    /// The rest of a section that comes in fragments.
     rest: Bytes,
+    /// A section above this size comes in fragments.
     most_bytes: usize,
+    /// Whether the end marker is encoded.
     ended: bool,
+    /// The number of sections so far.
     written: u64,
+    /// The checksum over their checksums.
     chain: u32,
 }
 
@@ -71,7 +76,10 @@ impl Sections {
             section.out.bytes(&pieces.bytes);
             section
         });
+        // Whether a small collection is written inside its entry. Below `PACKED_LEVEL`, its
+        // elements go into the elements sections, like those of a tree.
         let packs = machine.feature_level >= PACKED_LEVEL;
+        // One lazy iterator of sections for each keyspace or partition.
         let (mut of_entries, mut of_ghosts, mut of_elements) = (vec![], vec![], vec![]);
         for (id, mut keyspace) in machine.keyspaces {
             let mut small = if packs { Vec::new() } else { packed_records(&keyspace) };
@@ -79,6 +87,7 @@ impl Sections {
             of_ghosts.push(ghosts(id, std::mem::take(&mut keyspace.ghost)));
             for Parts { place, records, trees } in keyspace.into_parts() {
                 of_entries.push(entries(id, place, records, packs));
+                // 0 means the undivided keys, and any other number is 1 + a partition.
                 let place = is_divided.then(|| place.map_or(0, |number| 1 + u64::from(number)));
                 of_elements.push(elements(id, place, trees, std::mem::take(&mut small)));
             }
@@ -123,6 +132,7 @@ impl Iterator for Sections {
         if !self.rest.is_empty() {
             return Some(self.next_fragment());
         }
+        // An empty slice could still retain the buffer of a large section.
         self.rest = Bytes::new();
         if self.ended {
             return None;
@@ -219,6 +229,8 @@ fn put_keyspaces(machine: &Machine, out: &mut Writer) {
         ] {
             out.varint(number);
         }
+        // The eviction state of each partition. The first place is the undivided keys, written
+        // above.
         let new = keyspace.new_trees();
         for place in keyspace.places(PartitionSet::ALL).skip(1) {
             let Trees { next, lasting, expiring, turn, arrival, .. } =
@@ -281,7 +293,8 @@ fn sessions(machine: &Machine) -> impl Iterator<Item = SectionWriter> + use<> {
         let parts = iter::once(None).chain(outcomes);
         parts.map(move |sequence| -> Item { (id, Arc::clone(&session), sequence) })
     });
-    // An outcome can be as long as a section. If it does not fit, it starts a new one.
+    // An outcome can be as long as a section. If it does not fit, it starts a new one, unless this
+    // section is nearly empty (64 bytes).
     let has_room = |section: &SectionWriter, (_, session, sequence): &Item| {
         let outcome = sequence.map_or(0, |sequence| session.outcomes[&sequence].len());
         let fits = section.len() <= 64 || section.len() + outcome <= SECTION_BYTES.get();
@@ -330,7 +343,8 @@ fn changes(history: History) -> impl Iterator<Item = SectionWriter> {
     })
 }
 
-/// The floors of the keyspaces, if they say more than the floor of the history.
+/// The last change of each keyspace that the history has dropped; `None` if the floor of the whole
+/// history says as much.
 fn floors(machine: &Machine) -> Option<SectionWriter> {
     let Floors { own, others } = machine.history.floors();
     if machine.feature_level < FLOORS_LEVEL || *others == machine.history.floor() {
@@ -351,7 +365,8 @@ fn put_change_position(out: &mut Writer, position: Position) {
     out.varint(position.changes.into());
 }
 
-/// What a reader must know to read a record, whose elements may be written with it.
+/// The flags for a record's deadline and type. With `packs`, a small collection is written with its
+/// elements.
 fn type_flags(record: &Record, packs: bool) -> u8 {
     let expires = if record.deadline().is_some() { HAS_DEADLINE } else { 0 };
     let kind = match record.value_type() {
@@ -370,7 +385,7 @@ fn put_value(out: &mut Writer, record: &Record, packs: bool) {
     out.raw(packed);
 }
 
-/// The keys of a keyspace with their marks, in any number of sections.
+/// The keys of a keyspace or a partition with their SIEVE marks, in any number of sections.
 fn entries(
     id: u32,
     place: TreeGroup,
@@ -395,7 +410,7 @@ fn entries(
     })
 }
 
-/// The records with packed elements, by their order.
+/// The records of small collections, by ascending eviction order.
 fn packed_records(keyspace: &Keyspace) -> Vec<Record> {
     let packed = keyspace.before(None, u64::MAX).filter(|record| record.packed().is_some());
     let mut records: Vec<_> = packed.cloned().collect();
@@ -403,8 +418,8 @@ fn packed_records(keyspace: &Keyspace) -> Vec<Record> {
     records
 }
 
-/// The elements of trees and of some records, in any number of sections. A collection takes as many
-/// as it needs.
+/// The elements of the collections in `trees` and in the packed `records`, merged by the eviction
+/// order of their keys. A collection takes as many sections as it needs.
 fn elements(
     id: u32,
     place: Option<u64>,
@@ -416,6 +431,7 @@ fn elements(
     let all = pairs(trees, packed, |one, other| one.0.cmp(&other.0));
     let all = all.filter_map(|(tree, packed)| tree.or(packed));
     let mut collections = all.map(|(order, all)| (order, all, 0)).peekable();
+    // A collection that continues in the next section: its order, its elements, and the next index.
     let mut rest = None;
     iter::from_fn(move || {
         rest.as_ref().or_else(|| collections.peek())?;
@@ -446,7 +462,7 @@ fn ghosts(id: u32, ghost: Ghost) -> impl Iterator<Item = SectionWriter> {
     })
 }
 
-/// The locks and the rights to fill keys, in any number of sections.
+/// The lock leases and fill leases, in any number of sections.
 fn claims(claims: Leases) -> impl Iterator<Item = SectionWriter> {
     let begin = || SectionWriter::new(CLAIMS, VERSION, 256);
     pack(claims.into_records(), false, begin, is_short, |out, claim| {
@@ -467,7 +483,8 @@ fn staged(machine: &Machine) -> impl Iterator<Item = SectionWriter> + use<> {
     })
 }
 
-/// The table of shards, if there is one, and what else only several shards need.
+/// The table of shards, the closed sessions, and the arrival of each keyspace; `None` without a
+/// table.
 fn shards(machine: &Machine) -> Option<SectionWriter> {
     let mut section = SectionWriter::new(SHARDS, VERSION, 256);
     let (out, closed) = (&mut section.out, &machine.sessions.closed);

@@ -26,6 +26,13 @@
 //! | 17 assembly, while a command arrives in pieces | its id, deadline (signed), `bytes` so far |
 //! | 65535 end | count of sections before it, keys, bytes, CRC32C over the sections' `crc` in order (4 bytes) |
 //!
+//! The table uses these terms:
+//! - An *entry* is a key with its value. *Order*, *marks*, *hand* and *turn* are the state of SIEVE
+//!   eviction, and the *ghost* table has fingerprints of recently evicted keys.
+//! - A *claim* is a lock lease or a fill lease, and its *place* is its key.
+//! - The *changes* are the watch history, and their *floor* is the last change that it has dropped.
+//!   The floor of a session is its first unacknowledged sequence.
+//!
 //! The value of a collection is its summary, and section 13 has its elements. From feature level 4
 //! on, a small collection is *packed* instead: its value is its type (one byte) and its elements,
 //! in the form of section 13.
@@ -55,6 +62,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::{DecodeError, LogPosition, MAX_KEY_BYTES, MAX_VALUE_BYTES, Machine, Membership};
 use crate::threshold;
 
+/// The target size of a section, and the size of a fragment.
 const USUAL_SECTION_BYTES: usize = 248 * 1024;
 threshold! {
     /// A section of entries or sessions ends with the item that crosses this size.
@@ -66,11 +74,12 @@ threshold! {
 pub const MAX_SECTION_BYTES: usize = USUAL_SECTION_BYTES + MAX_KEY_BYTES + MAX_VALUE_BYTES + 64;
 
 const MAGIC: [u8; 8] = *b"LARDERSN";
-/// The only Raft group so far.
+/// The Raft group in the header. It is always 0, on every shard.
 const GROUP: u64 = 0;
 /// The version of all sections.
 const VERSION: u16 = 1;
 
+// The kinds of sections.
 const HEADER: u16 = 1;
 const POSITION: u16 = 2;
 const STATE: u16 = 3;
@@ -91,10 +100,14 @@ const ASSEMBLY: u16 = 17;
 const FRAGMENT: u16 = 18;
 const END: u16 = u16::MAX;
 
+// Flags of the position section.
 const HAS_LAST_APPLIED: u8 = 1;
 const HAS_MEMBERSHIP_ENTRY: u8 = 2;
+/// Flag of the state section: the cluster accepts client writes.
 const IS_OPEN: u8 = 1;
+/// Flag of a section's last fragment.
 const IS_LAST: u8 = 1;
+/// The flags of an entry begin here, and end with `IN_PARTITION`.
 const HAS_DEADLINE: u8 = 1;
 /// An entry's mark is in the two bits above [`HAS_DEADLINE`].
 const MARK_SHIFT: u8 = 1;
@@ -103,14 +116,17 @@ const IS_HASH: u8 = 8;
 const IS_COLLECTION: u8 = 16;
 /// The value is the type of a small collection, and its elements.
 const IS_PACKED: u8 = IS_HASH | IS_COLLECTION;
+/// The key is in the trees of its partition, not among the undivided keys.
 const IN_PARTITION: u8 = 32;
-/// The flags of a change are above its cause. Besides those of an entry, one says that the key had
-/// a value before.
+/// The low bits of a change's byte hold its cause. Above them are the flags of an entry.
 const CAUSE_BITS: u8 = 3;
+/// Flag of a change: the key had a value before.
 const HAD_VALUE: u8 = 2;
+// Flags of a keyspace.
 const DROPPED: u8 = 1;
 const DIVIDED: u8 = 2;
 const HAS_SURCHARGE: u8 = 4;
+// Tags of the items in a sessions section.
 const SESSION: u8 = 1;
 const OUTCOME: u8 = 2;
 
@@ -229,7 +245,7 @@ impl Frozen {
         self.clone().into_sections()
     }
 
-    /// The same, but what is encoded is no longer retained.
+    /// As [`Self::sections`], but releases the data of each section once it is encoded.
     pub fn into_sections(self) -> Sections {
         Sections::new(self.machine)
     }

@@ -182,6 +182,7 @@ pub(super) struct Database {
     generation_bytes: u64,
     /// Oldest first. The last one takes new events.
     generations: Vec<Generation>,
+    /// The sequence number of the next event.
     next: u64,
     /// What was wrong with a generation that was set aside.
     damage: Option<String>,

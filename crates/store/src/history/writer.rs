@@ -1,4 +1,9 @@
-//! The thread that owns the database.
+//! The thread that owns the history's database: it appends the queued events, syncs them at most
+//! once a second, and reads pages for readers.
+//!
+//! After a failure it closes the database, and reopens it with exponential backoff. Events wait in
+//! the queue meanwhile. It also records events of its own: an unclean stop, a damaged history, and
+//! dropped events.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -16,27 +21,31 @@ use larder_base::error::{Error, Result};
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 /// The most events between two flushes, so that a flood does not keep the disk busy.
 const MAX_UNFLUSHED: usize = 256;
-/// The shortest and the longest delay after a failure. The delay doubles each time. A database that
-/// was just closed is usually free after the first one.
+/// The shortest and the longest delay after a failure. The delay doubles each time. The file lock
+/// of a database that was just closed is usually released within the shortest delay.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
 /// The most events in a page. An event has less than 2 KiB.
 const PAGE_EVENTS: usize = 256;
 /// The most events read for one page, because other readers and new events wait meanwhile.
 const PAGE_LOOKS: usize = 4096;
 
+/// The state of the thread.
 pub(super) struct Writer {
     queue: Arc<Queue>,
     options: Options,
+    /// `None` until it is opened, and after a failure.
     database: Option<Database>,
     /// Why the database is closed, for readers.
     why_not: String,
-    /// When to retry after a failure (monotonic time), and the next delay.
+    /// When to reopen the database after a failure, in monotonic time.
     retry_at: Duration,
+    /// The delay after the next failure.
     pause: Duration,
     /// The monotonic time of the last flush.
     flushed_at: Option<Duration>,
+    /// The number of events since the last flush.
     unflushed: usize,
-    /// The number of dropped events that is already recorded.
+    /// How many dropped events an `EventsLost` event already accounts for.
     told_lost: u64,
     /// The wall clock at startup.
     begun_ms: i64,
@@ -175,6 +184,7 @@ impl Writer {
         }
     }
 
+    /// Appends events, and puts those that it cannot write back into the queue.
     fn write(&mut self, mut events: VecDeque<Event>) {
         if events.is_empty() {
             return;
@@ -236,6 +246,7 @@ impl Writer {
         self.tell_damage();
     }
 
+    /// Reads the next page, without the events that have expired.
     fn page(&mut self, from: Position) -> Result<Page> {
         let since = from.since.max(UnixMillis(self.oldest_ms()));
         let Some(database) = &mut self.database else {

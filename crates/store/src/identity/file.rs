@@ -63,7 +63,7 @@ pub struct IdentityFile {
     lock: File,
 }
 
-/// Where a node has opened its data directory.
+/// Identifies the data directory that a node has opened, by the device and inode of its lock file.
 #[derive(Debug, Clone)]
 pub struct OpenedDir {
     lock: PathBuf,
@@ -72,8 +72,8 @@ pub struct OpenedDir {
 }
 
 impl OpenedDir {
-    /// Whether another directory is there now, because a disk was mounted over the one that is
-    /// open.
+    /// Whether the path now leads to another directory or to none, for example because a disk was
+    /// mounted over the open one.
     pub fn is_taken(&self) -> bool {
         match fs::metadata(&self.lock) {
             Ok(found) => (found.dev(), found.ino()) != (self.device, self.inode),
@@ -122,7 +122,7 @@ impl IdentityFile {
             return Err(StoreError::OtherName { dir, recorded, asked });
         }
         match pending {
-            // The log has moved on since this state was prepared, so the state is useless.
+            // A recovered state that was prepared but never adopted is outdated by now.
             Pending::Nothing => adopt::discard(dir)?,
             Pending::Erasing => {
                 layout::erase(dir)?;
@@ -188,7 +188,7 @@ impl IdentityFile {
         &self.dir
     }
 
-    /// Where the data directory is.
+    /// Identifies the open data directory, so that the node can notice its replacement.
     ///
     /// # Errors
     /// I/O errors.
@@ -254,6 +254,7 @@ impl IdentityFile {
         Ok(identity)
     }
 
+    /// Replaces the identity by that of the new member, marked as adopting.
     pub(crate) fn write_adopting(
         &mut self,
         fresh: Uuid,
@@ -389,6 +390,7 @@ fn take_binding(decoder: &mut Decoder<'_>) -> Result<Binding, Malformed> {
 
 /// Decodes the identity and its pending work.
 fn decode(path: &Path, bytes: &[u8]) -> Result<(Identity, Pending), StoreError> {
+    // The inner error is the number of a newer format.
     let parse = || -> Result<Result<(Identity, Pending), u32>, Malformed> {
         let (body, checksum) = bytes.split_last_chunk::<4>().ok_or(Malformed)?;
         let mut decoder = Decoder::new(body);

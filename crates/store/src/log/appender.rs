@@ -7,9 +7,9 @@
 //!
 //! - When a segment is full, its records are synced before the next segment begins. So only the
 //!   last segment can have a torn end.
-//! - A truncation first erases the headers of all segments behind the cut, starting with the last
-//!   one. Then it overwrites the first record behind the cut with zeros. Each step is synced before
-//!   the next, so a crash never leaves a hole.
+//! - A truncation first erases the headers of all segments after the cut, starting with the last
+//!   one. Then it overwrites the length of the first removed record with zeros. Each step is synced
+//!   before the next, so a crash never leaves a hole.
 
 use std::{io, os::unix::fs::FileExt, sync::Arc};
 
@@ -57,6 +57,7 @@ struct Tail {
     written: u64,
     /// The place of the next record.
     end: RecordPosition,
+    /// Whether the file has writes that no sync has covered.
     unsynced: bool,
 }
 
@@ -102,6 +103,7 @@ impl Appender {
             None => self.begin(record.index)?,
         };
         let (fields, sum) = segment::encode_record(tail.end.sum, record);
+        // Add the record to the segment's sparse index.
         self.segments.with(|all| all.back_mut().map(|segment| segment.note(tail.end)));
         self.gathered.add(&fields, &record.payload);
         tail.end = RecordPosition { index: record.index + 1, at: tail.end.at + length, sum };
@@ -182,6 +184,7 @@ impl Appender {
             })
         });
         let Some(last) = last else { return Ok(()) };
+        // Find the offset of the entry `next`, and end the segment there.
         let mut cursor = last.read_from(next);
         while cursor.place().index < next && cursor.next()?.is_ok() {}
         let end = cursor.place();

@@ -4,9 +4,9 @@
 //! `synced`. It exposes a log that a faulty disk has shortened. A thread raises the mark at most
 //! [`MARK_EVERY`] after a sync, so losses from the last moments before a crash go undetected.
 //!
-//! Before entries in this range are removed, the mark is changed and synced (*strict*). It is
-//! lowered before a truncation and moved forward before a purge. So after a crash at any step, the
-//! log is complete from `first` to `synced`, perhaps with more entries at both ends.
+//! Before entries in this range are removed, the mark is changed and synced (`Marker::strict`). It
+//! is lowered before a truncation and moved forward before a purge. So after a crash at any step,
+//! the log is complete from `first` to `synced`, perhaps with more entries at both ends.
 //!
 //! The mark also holds the committed position, always that of a synced entry.
 
@@ -132,8 +132,10 @@ pub(super) struct Marker {
     wanted: Mutex<Wanted>,
 }
 
+/// The record that the mark file should hold.
 struct Wanted {
     record: MarkRecord,
+    /// Whether the record has changed since it was last written.
     dirty: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The log as callers see it. Every call changes it at once, and the disk follows.
+//! The log's state in memory: its bounds, the vote, and the newest entries (the *tail*). Every call
+//! on the log changes this state at once, and the writer thread updates the disk later.
 //!
 //! Invariants, which a build with debug assertions checks after every change:
 //! - The entries are `first..next`, and `next = last.index + 1`. Without entries, `last` is
@@ -13,7 +14,7 @@ use super::{Position, Record, VoteRecord, types::TAIL_BYTES};
 
 /// The approximate overhead of an entry in memory and on disk, in bytes.
 const RECORD_OVERHEAD: usize = 64;
-/// The distance between two notes in [`Sizes`], in bytes of log.
+/// The distance between two samples (`notes`) of [`Sizes`], in bytes of log.
 const NOTE_EVERY: u64 = 64 * 1024;
 
 /// The size of an entry for the limits on memory and reads, in bytes.
@@ -21,6 +22,7 @@ pub(super) fn cost(record: &Record) -> usize {
     record.payload.len() + RECORD_OVERHEAD
 }
 
+/// The log as its callers see it.
 pub(super) struct Memory {
     /// The lowest index that is not purged.
     pub(super) first: u64,
@@ -33,6 +35,7 @@ pub(super) struct Memory {
     pub(super) epoch: u64,
     tail: VecDeque<Record>,
     tail_bytes: usize,
+    /// The most bytes in `tail`. Entries that are not yet written stay even beyond it.
     tail_cap: usize,
     /// Every entry below this index is in the file or purged.
     written: u64,
@@ -122,7 +125,8 @@ impl Memory {
         self.evict();
     }
 
-    /// Notes that the writer has written every entry below `next` to the file.
+    /// Notes that the writer has written every entry below `next` to the file. A report from before
+    /// the last truncation, with an older `epoch`, is ignored.
     pub(super) fn written(&mut self, epoch: u64, next: u64) {
         if epoch == self.epoch {
             self.written = self.written.max(next);

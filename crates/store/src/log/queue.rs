@@ -19,6 +19,8 @@ const MAX_WAITING_APPENDS: usize = 16 * 1024;
 
 /// The operations of the writer thread.
 pub(super) enum Op {
+    /// `epoch` is the number of truncations before the append. `starts_at` is the log's new first
+    /// index, if the append changes it.
     Append { records: Vec<Record>, epoch: u64, starts_at: Option<u64>, done: Done },
     Vote { vote: VoteRecord, done: Done },
     Truncate { keep: Option<Position>, done: Done },
@@ -53,17 +55,22 @@ impl Failure {
     }
 }
 
+/// The queue's state under its lock.
 #[derive(Default)]
 pub(super) struct Waiting {
     ops: VecDeque<Op>,
+    /// The appends that are queued or being written.
     appends: usize,
+    /// The `cost` of their entries.
     bytes: usize,
     /// The writer stops once the queue is empty.
     closing: bool,
     /// Set once the writer has stopped.
     pub(super) failure: Option<Failure>,
-    /// Who waits for a signal. To signal to nobody would cost a system call, with each entry.
+    /// Whether the writer waits for operations. A signal without a waiter would cost a system call
+    /// for each entry.
     writer_waits: bool,
+    /// The appends that wait for a signal of free space.
     appends_waiting_for_space: usize,
 }
 
@@ -134,6 +141,7 @@ impl Queue {
             waiting.appends += 1;
             waiting.bytes += records.iter().map(cost).sum::<usize>();
         }
+        // Of consecutive committed positions, only the last one matters.
         if let (Op::Committed(new), Some(Op::Committed(old))) = (&op, waiting.ops.back_mut()) {
             *old = *new;
             return;

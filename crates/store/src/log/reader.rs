@@ -50,6 +50,7 @@ impl LogReader {
             begun.extend(open_segment(&path)?.filter(|(header, _)| header.owner == owner));
         }
         begun.sort_unstable_by_key(|(header, _)| header.number);
+        // The last segment that begins at or before `from` holds that entry.
         let start = begun.iter().rposition(|(header, _)| header.first <= from);
         let live = begun.split_off(start.unwrap_or(begun.len()));
         let segments = live.into_iter().rev().map(|(_, cursor)| cursor).collect();
@@ -73,7 +74,9 @@ impl LogReader {
                     self.next += 1;
                     return Ok(Some(record));
                 }
+                // A gap: no later entry counts.
                 Ok(_) => self.segments.clear(),
+                // This segment has no more valid records.
                 Err(_) => drop(self.segments.pop()),
             }
         }

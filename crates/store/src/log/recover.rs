@@ -3,8 +3,8 @@
 //! - Every entry from the mark's `first` to its `synced` must be valid. Otherwise the disk lost or
 //!   damaged data, and the start fails.
 //! - Entries after `synced` count up to the first invalid one. That one is the torn end of an
-//!   unacknowledged write. It is removed with everything behind it, because a power cut may leave
-//!   valid entries behind a torn one.
+//!   unacknowledged write. It is removed with everything after it, because a power cut may leave
+//!   valid entries after a torn one.
 //! - Terms never decrease from one entry to the next.
 //!
 //! # What an earlier run failed to sync
@@ -70,6 +70,7 @@ pub(super) fn open(
     }
     scan.check(dir)?;
     let Scan { segments, memory, torn, .. } = scan;
+    // On the disk, a header may have survived an erasure whose sync failed.
     for file in files.unused.iter().filter(|file| file.bytes() > 0) {
         file.erase(&*syncer).map_err(StoreError::io("write", &file.path))?;
     }
@@ -82,6 +83,8 @@ pub(super) fn open(
     let segments = Arc::new(Segments::new(segments));
     let (all, spare) = (segments.clone(), spares.clone());
     let mut appender = Appender::new(owner, segment_bytes, all, spare, syncer, number);
+    // Position the appender: release all segments of an empty log, or cut after the last valid
+    // entry.
     if memory.is_empty() {
         appender.purge(u64::MAX);
     } else {
@@ -110,6 +113,7 @@ fn unreadable(dir: &Path, error: io::Error) -> StoreError {
 struct Files {
     /// Files with a header, and the checksum that their first record continues.
     begun: Vec<(Header, u32, SegmentFile)>,
+    /// Files without a valid header.
     unused: Vec<SegmentFile>,
     /// Higher than the number in any file's name.
     next_name: u64,
@@ -156,7 +160,7 @@ impl Files {
     }
 }
 
-/// Writes a record that was read from this place there again.
+/// Writes a record again at the position from which it was read.
 fn rewrite(file: &SegmentFile, place: RecordPosition, record: &Record) -> io::Result<()> {
     let (fields, _) = segment::encode_record(place.sum, record);
     file.file.write_all_at(&fields, place.at)?;
@@ -181,14 +185,14 @@ impl Scan {
         Self { mark, memory, segments: VecDeque::new(), expected: None, torn: None, syncer }
     }
 
-    /// Whether this entry may be only in the page cache.
+    /// Whether this entry comes after the mark's `synced`, and so may be only in the page cache.
     fn is_behind_mark(&self, index: u64) -> bool {
         self.mark.synced.is_none_or(|synced| synced.index < index)
             && !planted::has(Bug::TrustedPageCache)
     }
 
-    /// Reads a segment, if it continues where the previous one ends. Writes everything behind the
-    /// mark again and syncs it.
+    /// Reads a segment, if it continues where the previous one ends. Writes everything after the
+    /// mark again and syncs it. `sum` is the checksum of the header.
     fn segment(
         &mut self,
         dir: &Path,
@@ -197,7 +201,7 @@ impl Scan {
         file: SegmentFile,
     ) -> Result<(), StoreError> {
         let expected = *self.expected.get_or_insert(header.first);
-        // A truncation erases later segments first, so no crash leaves this.
+        // A truncation erases later segments first, so no crash leaves segments that overlap.
         if header.first < self.segments.back().map_or(expected, |last| last.first.max(expected)) {
             let why = format!("it begins at entry {}, within an earlier segment", header.first);
             return Err(StoreError::damaged(&file.path, why));
@@ -238,6 +242,7 @@ impl Scan {
         Ok(())
     }
 
+    /// Checks a record's index and term, and adds it to the memory. Skips purged records.
     fn record(&mut self, dir: &Path, record: Record) -> Result<(), StoreError> {
         let Position { term, index } = record.position();
         if index < self.mark.first {

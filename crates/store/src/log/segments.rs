@@ -1,8 +1,8 @@
 //! The segments that hold the log's entries, and the position of each entry in them.
 //!
-//! The writer thread changes the segments, and readers look entries up. Each segment notes the
-//! place of a record every [`NOTE_EVERY`] bytes. A reader starts at the nearest note and reads on
-//! from there.
+//! The writer thread changes the segments, and readers look entries up. Each segment has a sparse
+//! index: a *note* of a record's position every [`NOTE_EVERY`] bytes. A reader starts at the last
+//! note before its entry, and reads on from there.
 
 use std::{collections::VecDeque, fs::File, io, os::unix::fs::FileExt, sync::Arc};
 

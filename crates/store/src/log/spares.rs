@@ -5,8 +5,9 @@
 //! advance. If the writer is faster than that thread, it gets an empty file.
 //!
 //! One spare is kept even on a nearly full disk. It holds the entries of elections and membership
-//! changes that must still be written. Without a spare, the log refuses writes as on a full
-//! disk. But if the disk is broken, it goes on until its own write fails, which ends the node.
+//! changes that must still be written. If no spare can be created, the node refuses writes as on a
+//! full disk. But if the cause is a broken disk, the log goes on until one of its own writes fails,
+//! which ends the node.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -36,7 +37,7 @@ const ZEROS: usize = 4096;
 /// How many spares are kept while the disk has room. Under load, a snapshot releases as many
 /// segments as are filled until the next snapshot.
 const MAX_SPARES: usize = 16;
-/// If the writer fills a segment in less time, the next file is filled without rests.
+/// If the writer fills a segment in less time, the next spare is filled without throttling.
 const QUICK: Duration = Duration::from_secs(1);
 /// The delay after a failed attempt to create a file.
 const RETRY: Duration = Duration::from_secs(1);
@@ -94,8 +95,10 @@ struct State {
     /// The disk is nearly full, so one spare is enough.
     cramped: bool,
     stopped: bool,
-    /// When the writer took its last file, and whether it has time until it needs the next one.
+    /// When the writer took its last file.
     taken_at: Option<Instant>,
+    /// Whether the writer's previous segment lasted at least `QUICK`, so that filling the next
+    /// spare may be throttled.
     has_time: bool,
 }
 
@@ -126,7 +129,7 @@ impl Spares {
         self.changed.notify_all();
     }
 
-    /// False if the log lacks the room for more entries once the current segment is full.
+    /// False if there is no spare and creating one has failed, unless the disk is broken.
     pub(super) fn ok(&self) -> bool {
         let state = self.state.lock();
         !state.ready.is_empty() || state.failure.as_ref().is_none_or(is_broken)
@@ -146,7 +149,8 @@ impl Spares {
         ready.iter().map(SegmentFile::bytes).sum()
     }
 
-    /// About the bytes that a nearly full disk would get back. Makes no system call.
+    /// The approximate size of all spares but one, which a nearly full disk would free. Makes no
+    /// system call.
     pub(super) fn surplus_bytes(&self) -> u64 {
         self.state.lock().ready.len().saturating_sub(1) as u64 * self.segment_bytes
     }
@@ -190,6 +194,7 @@ impl Spares {
                 }
                 // Closing it frees its pages and blocks.
                 drop(surplus);
+                // Urgent on a nearly full disk.
                 throttle.rest(|| keep < MAX_SPARES);
                 state = self.state.lock();
             } else {

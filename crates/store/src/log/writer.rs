@@ -23,17 +23,18 @@ use crate::{
     time::Clock,
 };
 
+/// The state of the writer thread.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     appender: Appender,
     vote: VoteFile,
     clock: Arc<dyn Clock>,
     on_sync: Option<OnSync>,
-    /// Taken from the queue, but not started.
+    /// The operations that were taken from the queue, but not started.
     batch: VecDeque<Op>,
-    /// Starts after the sync of all earlier appends.
+    /// The callback of the operation that waits in `sync_before`.
     next: Option<Done>,
-    /// Started, but not yet synced.
+    /// The callbacks of the operations that were started, but not yet synced.
     pending: VecDeque<Done>,
     appended: Appended,
     /// The last entry of the log.
@@ -86,6 +87,7 @@ impl Writer {
         self.shared.queue.fail(Failure::closed());
     }
 
+    /// Executes the batch and syncs. Each operation counts as disk work, so that a hang shows.
     fn step(&mut self) -> io::Result<()> {
         if let Some(failure) = self.shared.queue.failure() {
             return Err(failure.error());
@@ -128,6 +130,7 @@ impl Writer {
     }
 
     fn append(&mut self, records: &[Record], epoch: u64, starts_at: Option<u64>) -> io::Result<()> {
+        // A log that never had an entry begins at this index. Release any segments.
         if let Some(first) = starts_at {
             self.shared.marker.strict(|mark| mark.first = first)?;
             self.appender.purge(u64::MAX);
@@ -148,6 +151,7 @@ impl Writer {
     /// Lowers the mark before removing the entries.
     fn truncate(&mut self, keep: Option<Position>) -> io::Result<()> {
         self.assert_synced("a truncation");
+        // Lowers a position to `keep` if it lies beyond it. `None` stays `None`.
         let lower = |position: &mut Option<Position>| match (&*position, keep) {
             (Some(p), Some(keep)) if p.index <= keep.index => {}
             _ => *position = keep.filter(|_| position.is_some()),

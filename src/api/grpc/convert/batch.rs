@@ -1,4 +1,7 @@
-//! Batches. All operations are checked before any is executed.
+//! Converts a Batch message into requests of the service, and their outcomes into its results.
+//!
+//! All operations are checked before any is executed. Transactions have the same operations and
+//! results, so `txn` uses this module too.
 
 use prost::Message;
 
@@ -60,7 +63,7 @@ impl TryFrom<pb::BatchRequest> for Batch {
             }
             operations.push(operation);
         }
-        // With a large value, only the size of the request limits them.
+        // A batch with a large value is limited only by the size of a request.
         if bytes > MAX_BATCH_BYTES && !has_large_value {
             return Err(Error::Invalid(format!(
                 "the keys and values of the batch have {bytes} bytes and the limit is \
@@ -86,7 +89,8 @@ impl TryFrom<pb::BatchRequest> for Batch {
     }
 }
 
-/// Turns the batch of a session into one write, whose outcome the session keeps.
+/// Turns the batch of a session into one write, whose outcome the session keeps. `returning` is the
+/// number of its writes that return a value.
 fn one_write(
     operations: Vec<(KeyspaceName, TxnOperation)>,
     session: SessionId,
@@ -183,15 +187,16 @@ pub(super) fn batch_operation(
     Ok((write.keyspace, TxnOperation::Write(write.operation)))
 }
 
-/// The results of a batch. gRPC clients accept 4 MiB by default, and with a larger answer they
-/// would lose what its writes have removed. So the last reads give way.
+/// The results of a batch. gRPC clients refuse a response above 4 MiB by default, and would lose
+/// the values that the writes have removed. So errors replace the results of reads, from the last
+/// to the first, until the response fits.
 pub(in crate::api::grpc) fn batch_results(
     results: Vec<Completed>,
     are_reads: &[bool],
 ) -> Vec<pb::BatchResult> {
     /// Leaves room for the header, and for the frame of a pipeline.
     const MOST_BYTES: usize = MAX_BATCH_BYTES - 1024;
-    // Each has a tag and a length.
+    // Protobuf adds a tag and a length to each result: up to 5 bytes.
     let size = |result: &pb::BatchResult| 5 + result.encoded_len();
     let mut results: Vec<_> = results.into_iter().map(batch_result).collect();
     let mut bytes: usize = results.iter().map(size).sum();

@@ -1,4 +1,8 @@
-//! Operations on the elements of sets, sorted sets and lists.
+//! Converts the messages for the elements of sets, sorted sets, lists, streams and hashes.
+//!
+//! Edit adds or removes elements, Take pops them, Look reads them, and Move renames or copies a
+//! key. Set and Scan carry whole collections. All types share the message `Element`: for a hash
+//! field, its `score` is the TTL in milliseconds, or 0 for none.
 
 use std::ops::Bound;
 
@@ -35,7 +39,7 @@ fn score(value: f64) -> Result<Score> {
         .ok_or_else(|| Error::Invalid("a score is not a number; choose another one".into()))
 }
 
-/// The value of a key that gets these elements.
+/// Packs the elements of a Set request into a value, and returns the value with its type.
 pub(super) fn packed(elements: &pb::Elements) -> Result<(Bytes, ValueType)> {
     let value_type = value_type(elements.r#type)?;
     if value_type == ValueType::Hash {
@@ -44,7 +48,7 @@ pub(super) fn packed(elements: &pb::Elements) -> Result<(Bytes, ValueType)> {
             Ok(Field::to_element(&one.name, &one.value, ttl))
         };
         let fields = elements.elements.iter().map(field).collect::<Result<Vec<_>>>()?;
-        // Their order is that of their scores.
+        // Ascending scores keep the fields in the order of the request.
         let scores = (0_u32..).map(|place| Score::new(place.into()).unwrap_or_default());
         let elements = fields.iter().map(|field| &field[..]).zip(scores);
         let value_type = ValueType::LargeHash;
@@ -68,7 +72,7 @@ fn ttl(field: &pb::Element) -> Result<Option<u64>> {
     }
 }
 
-/// Elements of a key, as the answer to a scan has them. The times to live count from `ttl_clock`.
+/// The elements of a key in a scan's response. The TTLs of hash fields count from `ttl_clock`.
 pub(in crate::api::grpc) fn elements(
     value_type: ValueType,
     elements: Vec<(Bytes, Score)>,
@@ -92,6 +96,7 @@ fn element(value: Bytes, score: Score) -> pb::Element {
     pb::Element { value, score: score.value(), ..Default::default() }
 }
 
+/// The message for a packed hash field, with its remaining TTL as the score.
 fn field(element: &Bytes, ttl_clock: UnixMillis) -> pb::Element {
     let Some((field, deadline)) = Field::of_element(element) else { return pb::Element::default() };
     // A field that is about to expire still exists.
@@ -131,6 +136,7 @@ fn places(places: &pb::Places) -> Span {
     Span::Places(places.first, places.last)
 }
 
+/// Converts a range of indexes or of scores.
 fn span(part: Option<pb::Part>) -> Result<Span> {
     match part.and_then(|part| part.part) {
         Some(pb::part::Part::Places(part)) => Ok(places(&part)),
@@ -197,6 +203,7 @@ impl TryFrom<pb::TakeRequest> for Write {
         validate_key(&request.key)?;
         let (value_type, session) = (value_type(request.r#type)?, session(request.session)?);
         let end = if request.last { End::Last } else { End::First };
+        // A session keeps the popped elements in its outcome, so its limit is lower.
         let most_bytes = if session.is_some() { ONE_ELEMENT_BYTES } else { MAX_TXN_ANSWER_BYTES };
         let take = Take {
             from: (value_type != ValueType::Set).then_some(end),

@@ -8,7 +8,7 @@
 //! | `write` | the writes of one key, and DeletePrefix |
 //! | `read` | Get and Scan |
 //! | `batch`, `txn` | several operations at once |
-//! | `elements` | operations on sets, sorted sets and lists |
+//! | `elements` | Edit, Take, Look and Move: the elements of collections |
 //! | `keyspace` | keyspaces and sessions |
 
 mod batch;
@@ -111,7 +111,8 @@ fn consistency(read: Option<pb::ReadOptions>) -> Result<Consistency> {
     Ok(consistency)
 }
 
-/// Refuses a field of one operation that is set for all operations of its `parent` together.
+/// Refuses a field on a single operation, because only its `parent` (a batch or a transaction) may
+/// set that field.
 fn unset(is_set: bool, field: &str, parent: &str) -> Result<()> {
     if !is_set {
         return Ok(());

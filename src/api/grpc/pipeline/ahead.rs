@@ -3,12 +3,14 @@
 //! # Purpose
 //! The transport asks a pipeline for responses only while the client reads them, and the pipeline
 //! reads operations only then. So a client that sends everything first would wait for ever. If the
-//! transport has not asked for a while, a task of its own goes on.
+//! transport has not asked for a while, a separate task reads and runs the operations.
 //!
 //! # Invariants
-//! * What is read ahead takes a part of the response budget, and at most three quarters of it.
+//! * Operations that are read ahead count toward the response budget. Beside borrowed memory, a
+//!   stream takes at most three quarters of that budget.
 //! * If that is not enough and the client still does not read, the stream ends with an error after
-//!   the responses. Whatever follows is read and forgotten, so that the client gets to them.
+//!   the responses. Later operations are read and dropped, so that the client can finish sending
+//!   and read the responses.
 
 use std::{
     future::poll_fn,
@@ -26,14 +28,15 @@ use crate::{admission::ResponsePermit, error::Error};
 
 /// How often to check whether the transport still asks for responses.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// What a received operation takes besides its keys and values.
+/// The memory of a received operation besides its keys and values.
 pub(super) const OPERATION_BYTES: usize = 512;
 /// The permit grows in steps of this many bytes.
 const PERMIT_BYTES: usize = 64 * 1024;
-/// The most operations that are read before others get their turn.
+/// The most operations that are read before the task yields.
 const MOST_AT_ONCE: usize = 1024;
 
-/// Looks after a stream until it is dropped.
+/// Reads ahead whenever the transport has not polled for `POLL_INTERVAL` and is blocked. Returns
+/// once the stream is dropped.
 pub(super) async fn read(state: Weak<Mutex<State>>) {
     let mut polls = 0;
     loop {
@@ -43,6 +46,7 @@ pub(super) async fn read(state: Weak<Mutex<State>>) {
             continue;
         }
         with(&state, State::adjust_depth);
+        // When the response budget last had room. The stream fails `limits.unread` after that.
         let mut has_room = Instant::now();
         let mut go_on = |cx: &mut Context<'_>| {
             let is_blocked = with(&state, |state| {
@@ -57,12 +61,12 @@ pub(super) async fn read(state: Weak<Mutex<State>>) {
             });
             if is_blocked == Some(true) { Poll::Pending } else { Poll::Ready(()) }
         };
-        // Nothing wakes this task when the transport asks again.
+        // Nothing wakes this task when the transport asks again, so a timeout rechecks.
         while timeout(POLL_INTERVAL, poll_fn(&mut go_on)).await.is_err() {}
     }
 }
 
-/// Looks at the state; `None` if the stream has ended.
+/// Calls `look` with the locked state; `None` if the stream has been dropped.
 fn with<T>(state: &Weak<Mutex<State>>, look: impl FnOnce(&mut State) -> T) -> Option<T> {
     let state = state.upgrade()?;
     let mut state = state.lock();
@@ -82,7 +86,7 @@ impl State {
                 return false;
             }
             match self.requests.poll_next_unpin(cx) {
-                // From now on, it counts towards the response budget.
+                // The message moves from the request budget to the response budget.
                 Poll::Ready(Some(Ok(received))) if is_open => {
                     self.receive(Received { memory: None, ..received })
                 }
@@ -99,6 +103,8 @@ impl State {
         true
     }
 
+    /// Resizes the permit to cover `received` and to leave room for more. Returns false if the
+    /// budget does not allow that.
     fn grow_permit(&mut self) -> bool {
         let budget = &self.api.admission.responses;
         let needed = (self.received_bytes + 1).next_multiple_of(PERMIT_BYTES);

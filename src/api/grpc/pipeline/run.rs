@@ -1,7 +1,8 @@
 //! The operations of a pipeline, from messages to answers.
 //!
 //! Each message becomes an [`Operation`]. Neighbouring reads, and neighbouring writes, then run as
-//! one [`RequestBatch`]. A batch runs alone. Either way the result is a [`RunDone`].
+//! one *group*, a [`RequestBatch`]. A *batch*, the client's Batch message, runs alone. Either way
+//! the result is a [`RunDone`].
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -100,6 +101,7 @@ pub(super) struct RunDone {
     pub(super) written: u64,
 }
 
+/// The response to one operation, without its id.
 pub(super) struct Answer {
     pub(super) result: Wire,
     /// The memory that its values take.

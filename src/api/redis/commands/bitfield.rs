@@ -1,4 +1,7 @@
-//! BITFIELD: small numbers side by side in a string.
+//! BITFIELD and BITFIELD_RO: integer fields of any width, at any bit offset of a string.
+//!
+//! Each subcommand (a *step*) accesses one field. Writes collect in `ChangedBytes` and not in a
+//! copy of the value. They then become a few overwrites of the changed bytes.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -42,10 +45,10 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// A place for a number.
+/// The position and the type of a field.
 #[derive(Debug, Clone, Copy)]
 struct BitRange {
-    /// The first bit. That of a byte is its highest.
+    /// The offset in bits. Bit 0 is the most significant bit of the first byte.
     first: usize,
     bits: usize,
     is_signed: bool,
@@ -93,17 +96,18 @@ impl BitRange {
         Ok(Self { first: bit_offset(offset, unit)?, bits, is_signed })
     }
 
-    /// The length of the shortest value that has it, in bytes.
+    /// The length of the shortest value that contains the field, in bytes.
     fn end(self) -> usize {
         (self.first + self.bits).div_ceil(8)
     }
 
+    /// The numbers that the field can hold.
     fn numbers(self) -> RangeInclusive<i128> {
         let count = 1 << self.bits;
         if self.is_signed { -count / 2..=count / 2 - 1 } else { 0..=count - 1 }
     }
 
-    /// Gives the lower bits of a number their sign.
+    /// Truncates a number to the field's width, in two's complement if the field is signed.
     fn wrap(self, number: i128) -> i128 {
         let lower = number & ((1 << self.bits) - 1);
         if self.numbers().contains(&lower) { lower } else { lower - (1 << self.bits) }
@@ -144,10 +148,11 @@ struct FieldAccess {
 type ChangedBytes = BTreeMap<usize, u8>;
 
 impl Subcommand {
-    /// As [`Self::run`], on a value with some changes.
+    /// As [`Self::run`], on the value `old` with the `changed` bytes, to which it adds its own.
     fn run_over(self, place: BitRange, old: &[u8], changed: &mut ChangedBytes) -> Reply {
         let start = place.first / 8;
         let byte = |at| changed.get(&at).or(old.get(at)).copied().unwrap_or(0);
+        // An unaligned field of 64 bits spans 9 bytes.
         let before: [u8; 9] = std::array::from_fn(|nth| byte(start + nth));
         let mut after = before;
         let reply = self.run(BitRange { first: place.first % 8, ..place }, &mut after);
@@ -155,12 +160,12 @@ impl Subcommand {
         reply
     }
 
-    /// Takes the step, and returns its reply.
+    /// Runs the subcommand on the field at `place`, and returns its reply.
     fn run(self, place: BitRange, value: &mut [u8]) -> Reply {
         let before = place.get(value);
         let (wanted, overflow) = match self {
             Self::Get => return reply(before),
-            // Redis takes a negative number for a large one if the place has no sign.
+            // For an unsigned field, Redis casts a negative number to a large one.
             Self::Set(number, overflow) if !place.is_signed => {
                 (i128::from(number.cast_unsigned()), overflow)
             }
@@ -173,7 +178,7 @@ impl Subcommand {
     }
 }
 
-/// The number of a place, which has at most 64 bits with a sign, or 63 without.
+/// The reply with a field's number, which fits: it has at most 64 bits with a sign, or 63 without.
 fn reply(number: i128) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or_default())
 }
@@ -223,6 +228,7 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
         check_length(txn, end)?;
         let old = string(txn.get(&key)?)?.unwrap_or_default();
         let mut changed = ChangedBytes::new();
+        // As in Redis, the value grows to hold every written field, even if no bit changes.
         if end > old.len() {
             changed.insert(end - 1, 0);
         }
@@ -238,7 +244,8 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
     })
 }
 
-/// The changes of a value, each with its offset. Changes that are near each other are one.
+/// Joins the changed bytes into runs, each with its offset. A run includes gaps of fewer than `GAP`
+/// unchanged bytes.
 fn parts(old: Bytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
     const GAP: usize = 32;
     let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
@@ -262,7 +269,7 @@ fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {
     look(&arguments[1], steps)
 }
 
-/// Reads numbers.
+/// Plans a command that has only GET subcommands. It reads only the bytes that the fields span.
 fn look(key: &Bytes, steps: Vec<FieldAccess>) -> Result<Plan, Reply> {
     let start = steps.iter().map(|step| step.range.first / 8).min().unwrap_or(0);
     let end = steps.iter().map(|step| step.range.end()).max().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Commands on the single bits of a string. The first bit of a byte is its highest.
+//! The bitmap commands, except BITFIELD. Bit 0 is the most significant bit of the first byte.
 
 use std::ops::Range;
 
@@ -50,14 +50,15 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// Parses an offset in this unit of bits. Reads may go as far as in Redis.
+/// Parses an offset that counts in `unit` bits, and returns it in bits. As in Redis, it must be
+/// below 2^32. Writes must also pass `check_length`.
 pub(super) fn bit_offset(offset: &[u8], unit: usize) -> Result<usize, Reply> {
     let bit = number(offset).and_then(|bit| usize::try_from(bit).ok()?.checked_mul(unit));
     let bit = bit.filter(|bit| u32::try_from(*bit).is_ok());
     bit.ok_or_else(|| Reply::error("ERR bit offset is not an integer or out of range"))
 }
 
-/// Refuses a write that makes a value so many bytes long.
+/// Refuses a write if a value of length `bytes` would exceed the value limit.
 pub(super) fn check_length(txn: &CheckedTxn<'_>, bytes: usize) -> Result<(), Reply> {
     let most = match txn.feature_level() {
         METERED_LEVEL.. => txn.value_limit().bytes(),
@@ -73,7 +74,7 @@ pub(super) fn check_length(txn: &CheckedTxn<'_>, bytes: usize) -> Result<(), Rep
     }
 }
 
-/// The place of a bit: its byte, and how far the byte is shifted.
+/// Parses a bit offset into the index of its byte, and the bit's shift within that byte.
 fn place(offset: &Bytes) -> Result<(usize, u32), Reply> {
     bit_offset(offset, 1).map(|bit| (bit / 8, 7 - (bit % 8) as u32))
 }
@@ -107,17 +108,17 @@ fn getbit(arguments: &Arguments) -> Result<Plan, Reply> {
     })
 }
 
-/// A part of a value, both ends inclusive. Negative places count from the end.
+/// A part of a value, both ends inclusive. Negative indexes count from the end.
 #[derive(Debug, Clone, Copy)]
 struct InclusiveRange {
     first: i64,
     last: i64,
-    /// Whether the places are those of bits.
+    /// Whether the indexes count bits, and not bytes.
     in_bits: bool,
 }
 
 impl InclusiveRange {
-    /// Reads `[END [BYTE | BIT]]` after the first place.
+    /// Parses `START`, and `[END [BYTE | BIT]]` in `rest`.
     fn parse(first: &Bytes, rest: &[Bytes]) -> Result<Self, Reply> {
         let last = rest.first().map_or(Ok(-1), |last| integer(last));
         let in_bits = match rest {
@@ -142,7 +143,7 @@ impl InclusiveRange {
     }
 }
 
-/// The bits of a byte that are within these bits of a value.
+/// The mask of the bits of byte `at` that lie in the range `bits`.
 fn mask(at: usize, bits: &Range<usize>) -> u8 {
     let after_first = 0xff_u8 >> bits.start.saturating_sub(at * 8).min(7);
     let missing = ((at + 1) * 8).saturating_sub(bits.end);
@@ -162,6 +163,7 @@ fn count_ones(value: &[u8], bits: Range<usize>) -> u64 {
 
 /// The first of these bits that is set, or clear.
 fn find_bit(value: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
+    /// Bytes without the wanted bit (equal to `other`) are skipped in blocks of this size.
     const BLOCK: usize = 32;
     let (first, last, other) = (bits.start / 8, (bits.end - 1) / 8, if is_set { 0 } else { 0xff });
     let in_byte = |at: usize| {
@@ -204,7 +206,7 @@ fn bitpos(arguments: &Arguments) -> Result<Plan, Reply> {
         let Some(bits) = part.bits(&value) else { return Reply::Integer(-1) };
         match find_bit(&value, bits, wanted) {
             Some(bit) => bit.into(),
-            // Zeros follow the value.
+            // Without END, Redis treats the value as padded with zeros.
             None if !wanted && !has_end => (value.len() * 8).into(),
             None => Reply::Integer(-1),
         }
@@ -243,7 +245,7 @@ impl Combine {
         })
     }
 
-    /// Combines the bytes at one place. There is at least one value.
+    /// Combines the bytes that the values have at one index. There is at least one value.
     fn of(self, bytes: impl Iterator<Item = u8>) -> u8 {
         let mut bytes = bytes;
         let first = bytes.next().unwrap_or(0);
@@ -288,6 +290,7 @@ fn bitop(arguments: &Arguments) -> Result<Plan, Reply> {
             return Ok(Reply::Integer(0));
         }
         let byte = |at| how.of(values.iter().map(|value| value.get(at).copied().unwrap_or(0)));
+        // The request's budget is charged for every 4 KiB of input, at one step for 64 bytes.
         let (mut result, block) = (Vec::with_capacity(length), (4096 / values.len()).max(1));
         for start in (0..length).step_by(block) {
             budget::step(block * values.len() / 64)?;

@@ -1,5 +1,8 @@
 //! CLIENT: describes, ends and pauses connections. `client_tracking` has its commands for
 //! client-side caching.
+//!
+//! LIST, KILL and UNBLOCK first run on this node. For an administrator, `everywhere` then sends
+//! them to the other nodes, which run them in `for_member`, and merges the replies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -55,6 +58,7 @@ fn client(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
         }
         "setinfo" => {
             arity(4)?;
+            // `client.library` is [name, version].
             let place = match &arguments[2].to_ascii_lowercase()[..] {
                 b"lib-name" => 0,
                 b"lib-ver" => 1,
@@ -120,8 +124,9 @@ fn client(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     }
 }
 
-/// Adds what the other members answer to the reply of this node. Only an administrator may know of
-/// other clients.
+/// Runs an administrator's LIST, KILL or UNBLOCK on the other nodes, and merges their answers into
+/// this node's `reply`: lists are joined, and counts are added. Unreachable nodes are left out.
+/// Other roles get `reply` unchanged.
 pub(crate) async fn everywhere(
     client: &Client,
     arguments: &Arguments,
@@ -144,12 +149,14 @@ pub(crate) async fn everywhere(
         Ok(Reply::Integer(count)) => Reply::Integer(
             answers.filter_map(|answer| number(&answer)).fold(count, i64::saturating_add),
         ),
+        // `KILL ip:port` has found its client on another node.
         Err(_) if answers.filter_map(|answer| number(&answer)).any(|count| count > 0) => Reply::OK,
         reply => return reply,
     })
 }
 
-/// Does the same for an administrator at another member, and returns a text or a number.
+/// Runs LIST, KILL or UNBLOCK for an administrator who is connected to another node. Returns one
+/// word: the list, or the number of affected clients.
 pub(crate) fn for_member(node: &Node, arguments: &Arguments) -> Option<Vec<Bytes>> {
     let (name, options) = (subcommand(arguments.get(..2)?), &arguments[2..]);
     let answer = match name.as_str() {
@@ -229,7 +236,7 @@ impl Filter {
             && peer.since.elapsed() >= self.least_age
     }
 
-    /// The clients of this node, as far as this one may know of them.
+    /// The matching clients of this node. Unless `client` is an administrator, it sees only itself.
     fn find(&self, client: &Client) -> Vec<Arc<ClientHandle>> {
         let sees_all = client.node.access.is_admin(client.role());
         let mut found = self.find_all(&client.node);
@@ -266,7 +273,7 @@ fn listed(options: &Arguments) -> Result<Filter, Reply> {
     Ok(filter)
 }
 
-/// The options of CLIENT KILL, and whether it spares its own client.
+/// Parses the options of CLIENT KILL. Returns the filter and SKIPME.
 fn killed(options: &Arguments) -> Result<(Filter, bool), Reply> {
     let (mut filter, mut skips_me) = (Filter::default(), true);
     if let [address] = options {
@@ -326,6 +333,7 @@ fn kill(client: &mut Client, options: &Arguments) -> Result<Reply, Reply> {
         }
         killed += 1;
     }
+    // The old form, `KILL ip:port`, replies OK or an error. The form with filters replies a count.
     match (options.len() == 1, killed) {
         (true, 0) => Err(Reply::error(NO_CLIENT)),
         (true, _) => Ok(Reply::OK),
@@ -378,7 +386,7 @@ fn unblocked(options: &Arguments) -> Result<(u64, bool), Reply> {
     Ok((u64::try_from(id).unwrap_or(0), is_error))
 }
 
-/// Ends the wait of a client for elements.
+/// CLIENT UNBLOCK. Only an administrator may unblock a client of another role.
 fn unblock(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
     let (id, is_error) = unblocked(options)?;
     let Some(peer) = client.node.clients.find(id) else { return Ok(Reply::Integer(0)) };

@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and the commands beside it, for client-side caching.
+//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO: the settings of client-side caching.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -45,7 +45,7 @@ pub(crate) fn tracking<'a>(
             _ => return Err(Reply::error(SYNTAX)),
         }
         let options = check(client.caching.as_deref(), options, reads)?;
-        // From here on no change is missed.
+        // Invalidations come from the node's watch. Once it runs, no change is missed.
         let notified = client.node.notifications.begin(client.ctx().timeout).await;
         let notified = notified.map_err(|error| client.fail_setup(error))?;
         let tracking = Arc::clone(&client.node.tracking);
@@ -164,7 +164,8 @@ fn overlapping(prefix: &[u8], which: &str, other: &[u8]) -> Reply {
     ))
 }
 
-/// Checks the options beside those that are in use. The prefixes add up.
+/// Checks new options against the client's current ones, `now`. Returns the new options with the
+/// current prefixes added.
 fn check(
     now: Option<&Caching>,
     mut options: TrackingOptions,

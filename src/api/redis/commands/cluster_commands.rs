@@ -1,4 +1,8 @@
-//! Commands about the nodes, for clients of Redis Cluster.
+//! CLUSTER, ASKING, READONLY and READWRITE, and the replication role in ROLE, INFO and HELLO.
+//!
+//! On the Redis Cluster port, each shard appears as a primary with replicas, and its partitions as
+//! ranges of hash slots. The first of a shard's `nodes` is the primary, normally its leader. On the
+//! *usual* Redis port, every node appears as a standalone primary.
 
 use bytes::Bytes;
 use futures::{
@@ -123,7 +127,7 @@ impl Replication {
         })
     }
 
-    /// The section of INFO.
+    /// The Replication section of INFO. `is_cut_off` shows the link to the primary as down.
     pub(crate) fn info(self, is_cut_off: bool) -> Vec<(String, String)> {
         let line = |name: &str, value: &dyn ToString| (name.to_owned(), value.to_string());
         match self {
@@ -158,7 +162,7 @@ fn cluster<'a>(
             let id = spread().map(|(id, _)| id);
             return keys_in_slot(client, id, &name, arguments).await;
         }
-        // A node may have died a moment ago.
+        // Refreshes the topology first, because a node may have died a moment ago.
         let others = OptionFuture::from(spread().map(|_| topology.other_shards.ask(cluster)));
         join(topology.ask(cluster), others).await;
         describe(topology, cluster, spread().map(|(_, map)| map).as_deref(), arguments)
@@ -166,7 +170,8 @@ fn cluster<'a>(
     .boxed()
 }
 
-/// `map` is set if the client's keyspace is spread.
+/// Replies to the subcommands of CLUSTER that read no keys. `map` is set if the client's keyspace
+/// is spread.
 fn describe(
     topology: &Topology,
     cluster: &dyn ClusterView,
@@ -175,7 +180,7 @@ fn describe(
 ) -> Result<Reply, Reply> {
     let name = subcommand(arguments);
     let arity = |count| check_arity(&format!("cluster|{name}"), count, arguments);
-    // Only a node itself lists a node that is loading.
+    // This node's id if it is loading. No other node can be: a loading node announces no address.
     let loading = cluster.is_loading().then(|| cluster.node().id);
     let all = || {
         let mut all = topology.cluster_shards(cluster, map);
@@ -335,6 +340,7 @@ fn node_id(cluster_node: &ClusterNode) -> String {
 fn slots(all: &[ClusterShard], loading: Option<u64>) -> Reply {
     let node = |cluster_node: &ClusterNode| {
         let (host, port) = (Reply::bulk(&*cluster_node.address.host), cluster_node.address.port);
+        // Redis has further metadata here, such as the hostname.
         let more = Reply::Map(Vec::new());
         Reply::Array(vec![
             host,
@@ -383,8 +389,8 @@ fn shard(shard: &ClusterShard, loading: Option<u64>) -> Reply {
     ])
 }
 
-/// A line for each node, as CLUSTER NODES has them. The members have no second port for clients to
-/// know, and do not ping each other as those of Redis do. Redis has no flag for a loading node.
+/// A line for each node, as CLUSTER NODES has them. The bus port and the ping times are 0, because
+/// Larder has no cluster bus. Redis has no flag for a loading node.
 fn lines(cluster: &dyn ClusterView, all: &[ClusterShard]) -> Vec<String> {
     let (me, epoch) = (cluster.node().id, cluster.status().raft.term);
     let line = |(shard, at): (&ClusterShard, usize)| {
@@ -428,7 +434,8 @@ fn asking(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
     topology(client).map(|_| Reply::OK)
 }
 
-/// On the port for Redis Cluster, reads are as fresh as on the leader.
+/// READONLY. On the Redis Cluster port, this node then serves reads without a redirect, and as
+/// fresh as before. On the usual port, reads become `local`, and may be stale.
 fn readonly(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
     match &mut client.port {
         Port::Cluster { reads_here } => *reads_here = true,

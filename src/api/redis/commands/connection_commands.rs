@@ -1,4 +1,4 @@
-//! Commands about the connection.
+//! Commands about the connection: HELLO, AUTH, PING, ECHO, QUIT, RESET and SELECT.
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
@@ -139,7 +139,7 @@ fn ping(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
         return Err(Reply::Error(format!("LOADING this node does not serve requests yet: {why}")));
     }
     match &arguments[1..] {
-        // It must not look like a message of a channel.
+        // A RESP2 subscriber expects only arrays, so Redis replies to it with one.
         text @ ([] | [_]) if client.only_listens() => {
             let text = text.first().cloned().unwrap_or_default();
             Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(text)]))
@@ -195,6 +195,8 @@ pub(super) async fn database_of(
     Ok((database, keyspace))
 }
 
+/// Whether the keyspace exists. This node or its shard may have missed a recent creation, so a miss
+/// is checked again, unless the client reads locally and no leader is known.
 async fn keyspace_exists(client: &Client, name: &str) -> Result<bool, Error> {
     let mut known = client.keyspaces(client.consistency()).await?;
     let may_lag = client.confirms_misses() || !client.has_local_reads();

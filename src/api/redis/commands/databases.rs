@@ -1,9 +1,10 @@
-//! Commands that take a key to another database, which is a keyspace of its own.
+//! MOVE, and COPY with DB: they take a key to another database, which is a keyspace of its own.
 //!
-//! Within a shard, such a command is one entry of the log. Between shards, and until an upgrade is
-//! finished, it has steps, each of which is atomic: one reads the value, and another writes it to
-//! the other database. MOVE then deletes the key, if it is still the same. Otherwise the copy goes,
-//! and MOVE begins again. So no change is lost, and for a moment both databases have the key.
+//! Within a shard, such a command is one log entry (`relocate`). Between shards, or below
+//! `RELOCATE_LEVEL`, it runs in atomic steps (`CrossDatabaseStep`): one reads the value, and
+//! another writes it to the other database. MOVE then deletes the source, if it is unchanged.
+//! Otherwise MOVE deletes the copy and begins again. So no change is lost, and for a moment both
+//! databases have the key.
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ const MOST_ATTEMPTS: usize = 100;
 /// The feature level of [`Operation::Relocate`].
 const RELOCATE_LEVEL: u32 = 4;
 
-/// A value on its way, as DUMP returns it, and the date when its key expires.
+/// A value as DUMP returns it, and when its key expires. That time is Unix time, because each shard
+/// has its own replicated clock.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Copied {
     payload: Bytes,
@@ -87,7 +89,7 @@ impl Database {
     }
 }
 
-/// How COPY runs.
+/// How COPY runs: here if it has the option DB, and otherwise as a plain command of `keys`.
 fn copies(arguments: &Arguments) -> Run {
     if let Ok((_, Some(_))) = copy_options(arguments) {
         Run::Node(copy_to)
@@ -156,7 +158,7 @@ fn move_key<'a>(
 }
 
 /// Moves or copies a key in one entry of the log. Returns whether the target has got the value;
-/// `None` if it takes several steps.
+/// `None` if the command must run in steps instead.
 async fn relocate(
     client: &mut Client,
     from: &Bytes,
@@ -171,7 +173,8 @@ async fn relocate(
         let operation = Operation::Relocate { from: from.clone(), keyspace, to: to.clone(), how };
         let write = Write { keyspace: client.keyspace.clone(), session: None, operation };
         let applied = match frontend.write(write, ctx.remaining(begun)).await {
-            // Another shard has the source, and is not upgraded yet. The steps find a wrong key.
+            // The source is on a shard that is not upgraded yet, or a key is invalid. The steps
+            // handle the first case, and report the second.
             Err(Error::Unimplemented(_) | Error::Invalid(_)) => break,
             written => written?.1,
         };
@@ -188,7 +191,7 @@ async fn relocate(
             }
             (Some(Relocated::Skipped), _) => return Ok(Some(false)),
             (Some(Relocated::Elsewhere), _) => break,
-            // A read waits for the end of the freeze.
+            // The target is frozen for a move. This read only waits for its end, before the retry.
             (Some(Relocated::Frozen), _) => {
                 let (keys, ctx) = (std::slice::from_ref(to), ctx.remaining(begun));
                 frontend.heads(target, keys, Consistency::Linearizable, ctx).await?;
@@ -200,7 +203,7 @@ async fn relocate(
     Ok(None)
 }
 
-/// What a key has now.
+/// Reads a key's value and expiry time; `None` if the key is missing.
 fn copied(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -212,7 +215,8 @@ fn copied(
     Ok(Some(Copied { payload, deadline }))
 }
 
-/// A step in one of the two databases. It is made of words, because that may be on another shard.
+/// A transaction on one key in one of the two databases. That database may be on another shard, so
+/// the step and its result are encoded as *words*: lists of byte strings.
 #[derive(Clone)]
 pub(crate) struct CrossDatabaseStep {
     action: Action,
@@ -253,8 +257,8 @@ impl CrossDatabaseStep {
         Some(Self { action, key: key.clone(), value: Copied::of_words(value)? })
     }
 
-    /// The step as a change of the client's database. Its reply has the words of the value that it
-    /// has read, or one word if it has changed the key.
+    /// The step as a transaction in the client's database. Its reply has the words of the value
+    /// that it has read, or one word if it has changed the key, and is empty otherwise.
     pub(crate) fn into_txn(self) -> ReadModifyWrite {
         Box::new(move |txn, caller| {
             let words = self.run(txn, caller.date_ahead_ms)?;
@@ -325,7 +329,8 @@ impl Routable for StepAttempt<'_> {
     }
 }
 
-/// A command of several steps. They share their work, because each keeps the value for the next.
+/// A command of several steps. They share one budget, because the value stays in memory between
+/// them.
 struct CrossDatabaseCommand<'a> {
     client: &'a mut Client,
     work: WorkBudget,
@@ -336,7 +341,7 @@ impl<'a> CrossDatabaseCommand<'a> {
         Self { work: client.work(), client }
     }
 
-    /// Runs a step in a database, on whichever shard.
+    /// Runs a step in a database, on whichever shard. The client selects that database meanwhile.
     async fn step_in(
         &mut self,
         Database { number, keyspace }: &Database,
@@ -351,6 +356,7 @@ impl<'a> CrossDatabaseCommand<'a> {
         done
     }
 
+    /// Runs a step in the client's database, and again as a long request if it exceeds its budget.
     async fn step_anywhere(&mut self, step: CrossDatabaseStep) -> Result<Vec<Bytes>, Reply> {
         let Self { client, work } = self;
         let change = step.clone().into_txn();

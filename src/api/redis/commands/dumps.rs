@@ -1,4 +1,6 @@
-//! DUMP and RESTORE: a value with its type as bytes, in the format of Redis.
+//! DUMP and RESTORE: a value with its type as bytes, in Redis's RDB format.
+//!
+//! A payload has expiry times as Unix time, which is `date_ahead_ms` ahead of the replicated clock.
 
 use bytes::Bytes;
 
@@ -57,14 +59,14 @@ fn dump(arguments: &Arguments) -> Result<Plan, Reply> {
     })))
 }
 
-/// The payload of a value, within the budget.
+/// Encodes a value as a payload, and charges the request's budget for it.
 pub(super) fn encode(value: &Value) -> Result<Bytes, Reply> {
     budget::reserve(value.bytes())?;
     budget::step(value.bytes() / rdb::CHECKSUM_STEP_BYTES)?;
     Ok(rdb::encode(value))
 }
 
-/// A value as DUMP encodes it.
+/// Reads the whole value of `key`, whose record is `found`, with all its elements.
 pub(super) fn whole(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -115,7 +117,7 @@ fn restore(arguments: &Arguments) -> Result<Plan, Reply> {
         match &option.to_ascii_lowercase()[..] {
             b"replace" => replaces = true,
             b"absttl" => is_date = true,
-            // Larder keeps its own order of use.
+            // Accepted and ignored: Larder's eviction uses neither idle times nor frequencies.
             b"idletime" | b"freq" if rest.next().is_some_and(|value| integer(value).is_ok()) => {}
             _ => return Err(Reply::error(SYNTAX)),
         }
@@ -148,7 +150,7 @@ fn restore(arguments: &Arguments) -> Result<Plan, Reply> {
     })))
 }
 
-/// Splits elements into parts that an operation may have.
+/// Splits elements into parts that are small enough for one operation each.
 fn parts<T>(all: &[T], bytes: impl Fn(&T) -> usize) -> Vec<&[T]> {
     /// The most elements of a part.
     const MOST: usize = 1000;

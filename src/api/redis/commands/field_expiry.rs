@@ -1,4 +1,7 @@
-//! Commands on the time to live of the fields of a hash.
+//! Commands on the TTLs of hash fields: HEXPIRE and its family, HGETEX, HSETEX and HGETDEL.
+//!
+//! A *date* is Unix time, and a *deadline* is an expiry time by the replicated clock. Writes use
+//! `HashEdit::Put` with (name, value, TTL) for each field. A value of `None` changes only the TTL.
 
 use std::collections::{HashMap, HashSet}; // lookup only: by the names in a command
 
@@ -121,7 +124,7 @@ enum Time {
 }
 
 impl Time {
-    /// Reads the time from an argument, which is in units of so many milliseconds.
+    /// Parses a time that counts in units of `unit_ms` milliseconds.
     fn read(argument: &[u8], unit_ms: i64, is_date: bool, command: &str) -> Result<Self, Reply> {
         let time = integer(argument)?;
         if time < 0 {
@@ -141,7 +144,7 @@ impl Time {
     }
 }
 
-/// What each of some fields has: nothing for a missing one, and -1 for one that does not expire.
+/// The deadline of each field: `None` for a missing field, and -1 for one that does not expire.
 fn deadlines(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -151,7 +154,7 @@ fn deadlines(
     Ok(txn.query(key, &query)?.numbers)
 }
 
-/// The deadline in such an answer.
+/// Converts a number from `deadlines`; `None` if the field does not expire.
 fn deadline(found: i64) -> Option<UnixMillis> {
     (found >= 0).then_some(UnixMillis(found))
 }
@@ -175,7 +178,7 @@ fn edit(txn: &mut CheckedTxn<'_>, key: &Bytes, edit: HashEdit) -> Result<(), Rep
     write(txn, Operation::EditHash { key: key.clone(), edit })
 }
 
-/// The fields after FIELDS, which must come first, and their number.
+/// Parses `FIELDS numfields field ...` directly after the key, and returns the fields.
 fn only_fields(arguments: &Arguments) -> Result<&[Bytes], Reply> {
     if !arguments[2].eq_ignore_ascii_case(b"fields") {
         return Err(Reply::error(
@@ -193,9 +196,11 @@ fn only_fields(arguments: &Arguments) -> Result<&[Bytes], Reply> {
     Ok(&arguments[4..])
 }
 
-/// Reads the options of a command. `option` gets each one with the arguments after it, and returns
-/// how many of these belong to it. Returns the fields after FIELDS, of which each has `width`
-/// arguments.
+/// Parses options and `FIELDS numfields ...` in any order. Returns the arguments of the fields,
+/// `width` for each field. `no_count` is the error for an invalid `numfields`.
+///
+/// `option` gets each option's name and the arguments after it. It returns how many arguments it
+/// has consumed, or `None` for an unknown option.
 fn options<'a>(
     rest: &'a [Bytes],
     width: usize,
@@ -245,6 +250,8 @@ fn hpexpireat(arguments: &Arguments) -> Result<Plan, Reply> {
     expire(arguments, Time::read(&arguments[2], 1, true, "hpexpireat")?)
 }
 
+/// Plans HEXPIRE and its variants. The reply for each field is -2 if the field is missing, 0 if the
+/// condition fails, 1 if the TTL is set, and 2 if the time has passed and the field is deleted.
 fn expire(arguments: &Arguments, time: Time) -> Result<Plan, Reply> {
     const NO_COUNT: &str = "ERR Parameter `numFields` should be greater than 0";
     let mut conditions = Vec::new();
@@ -326,7 +333,8 @@ fn hpexpiretime(arguments: &Arguments) -> Result<Plan, Reply> {
     times(arguments, |at, _| at)
 }
 
-/// Reads when fields expire. `shown` gets a deadline and the time.
+/// Plans HTTL and its variants. `shown` makes a field's reply from its expiry time and the present
+/// time, both in milliseconds.
 fn times(arguments: &Arguments, shown: fn(i64, i64) -> i64) -> Result<Plan, Reply> {
     let (key, fields) = (arguments[1].clone(), only_fields(arguments)?.to_vec());
     validate_key(&key)?;
@@ -350,7 +358,8 @@ enum Change {
     Keep,
 }
 
-/// Reads an option with a time. `word` is the one without.
+/// Parses a TTL option into `chosen`, as a callback of `options`: EX, PX, EXAT, PXAT, or `word`
+/// (PERSIST or KEEPTTL), which takes no time and stands for `meaning`.
 fn change(
     name: &[u8],
     rest: &[Bytes],
@@ -447,7 +456,7 @@ fn hgetdel(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::optimistic([&arguments[1]], move |txn| {
         let mut found = values(txn, &key, &fields)?;
         edit(txn, &key, HashEdit::Delete(fields.clone()))?;
-        // The first one of equal names takes the value.
+        // If a field is named twice, only its first reply has the value.
         let mut taken = HashSet::new(); // lookup only: by name
         for (name, value) in fields.iter().zip(&mut found) {
             if !taken.insert(name) {

@@ -5,8 +5,12 @@
 //!
 //! A library is stored only if it has run once and has registered its functions.
 //!
-//! All shards share the libraries, but a cluster client sends each change to every primary. So if
-//! it sees several, a change that is already in effect succeeds.
+//! All shards share the libraries, but a cluster client sends each change to every primary. So for
+//! a client that sees several primaries, a change that is already in effect succeeds.
+//!
+//! A library of a role that may write everything is shared, and has no `owner`. Any other library
+//! belongs to the role that has loaded it. A client *controls* a library if it may read its code,
+//! replace it and delete it.
 
 use std::sync::Arc;
 
@@ -59,7 +63,7 @@ fn function<'a>(
     arguments: &'a Arguments,
 ) -> BoxFuture<'a, Result<Reply, Reply>> {
     async move {
-        // The command may change them.
+        // Drops the connection's cached catalog, because the command may change the libraries.
         client.libraries = None;
         let name = subcommand(arguments);
         let arity = |count| check_arity(&format!("function|{name}"), count, arguments);
@@ -96,7 +100,7 @@ fn function<'a>(
     .boxed()
 }
 
-/// Makes a library of code. It runs once, to register its functions.
+/// Makes a library from source code. The code runs once, to register its functions.
 async fn compile(client: &Client, code: &[u8]) -> Result<Arc<Library>, Reply> {
     client.node.scripts.accept(code)?;
     let owner = (!client.node.access.allows_all(client.role())).then(|| client.role_name());
@@ -108,6 +112,8 @@ async fn compile(client: &Client, code: &[u8]) -> Result<Arc<Library>, Reply> {
     Ok(Arc::new(library))
 }
 
+/// Runs the library's code, and returns the functions that it registers. The script replies with
+/// the name, the description and the flags of each.
 async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>, Reply> {
     let arguments = vec![Bytes::new()];
     let text = library.script();
@@ -136,7 +142,8 @@ async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>,
     Ok(all.iter().filter_map(function).collect())
 }
 
-/// Changes the libraries, and records that in the audit log. `change` gets all that were read.
+/// Changes the libraries by compare-and-swap, and records that in the audit log. The closure edits
+/// the list of all libraries in the catalog, and runs again after a conflict.
 async fn change(
     client: &Client,
     command: &str,

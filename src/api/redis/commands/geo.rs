@@ -1,5 +1,8 @@
-//! Commands on places. A sorted set keeps them, with their
-//! [numbers](crate::api::redis::values::geohash) as scores.
+//! The geospatial commands. A geospatial index is a sorted set whose scores are
+//! [geohashes](crate::api::redis::values::geohash).
+//!
+//! All searches share `Search`: it reads the ranges of geohashes that cover a circle or a box,
+//! and keeps the members inside that shape.
 
 use std::ops::Bound;
 
@@ -109,6 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
 ];
 
+/// Parses a float: a coordinate, and also a radius or a side of a box.
 fn degrees(text: &Bytes) -> Result<f64, Reply> {
     scores::score(text).map(Score::value)
 }
@@ -121,7 +125,7 @@ fn place(longitude: &Bytes, latitude: &Bytes) -> Result<Point, Reply> {
 }
 
 fn score_of(place: Point) -> Score {
-    // Such a number has 52 bits, which fit into a score.
+    // A geohash has 52 bits, which an `f64` holds exactly.
     Score::new(place.number() as f64).unwrap_or_default()
 }
 
@@ -180,7 +184,7 @@ fn geoadd(arguments: &Arguments) -> Result<Plan, Reply> {
     )
 }
 
-/// Reads the places of some members. `reply` gets them in the order of the members.
+/// Reads the coordinates of some members. `reply` gets them in the order of the members.
 fn read(
     arguments: &Arguments,
     members: &[Bytes],
@@ -221,26 +225,31 @@ fn geodist(arguments: &Arguments) -> Result<Plan, Reply> {
     })
 }
 
-/// The middle of a search.
+/// The center of a search.
 enum From {
     Point(Point),
     Member(Bytes),
 }
 
-/// What a search finds, and what the reply has of it.
+/// A parsed GEOSEARCH or GEORADIUS, or one of their variants.
 struct Search {
     from: From,
     shape: Shape,
     /// The metres of the unit in the reply.
     unit: f64,
-    /// Whether the nearest place comes first, or the one that is furthest away.
+    /// True for ASC, false for DESC; `None` leaves the results unsorted.
     nearest_first: Option<bool>,
-    /// The most places, and whether any will do.
+    /// COUNT, and whether ANY is set, which ends the search once it has that many members.
     count: Option<(usize, bool)>,
+    /// WITHCOORD.
     has_placement: bool,
+    /// WITHDIST.
     has_distance: bool,
+    /// WITHHASH.
     has_number: bool,
+    /// The destination key of STORE or STOREDIST in GEORADIUS.
     to: Option<Bytes>,
+    /// STOREDIST: the stored scores are distances, and not geohashes.
     keeps_distance: bool,
 }
 
@@ -262,8 +271,8 @@ struct SearchArea {
 }
 
 impl Search {
-    /// Reads the options, which begin at this place. `known` are the middle and the shape, if they
-    /// came before.
+    /// Parses the options, which begin at the index `options`. `known` has the center and the
+    /// shape, if the command gives them before its options.
     fn parse(
         arguments: &Arguments,
         options: usize,
@@ -374,7 +383,7 @@ impl Search {
             from: from.ok_or_else(|| missing("FROMMEMBER or FROMLONLAT"))?,
             shape,
             unit,
-            // Otherwise, a limit would leave out the wrong ones.
+            // COUNT without ANY implies ASC, so that the nearest members remain.
             nearest_first: nearest_first.or_else(|| (count.is_some() && !is_any).then_some(true)),
             count: count.map(|count| (count, is_any)),
             has_placement,
@@ -450,7 +459,7 @@ impl Search {
         if parts.len() == 1 { parts.remove(0) } else { Reply::Array(parts) }
     }
 
-    /// Plans the search in `key`. `to` keeps what it finds.
+    /// Plans the search in `key`. `to` is the destination key of GEOSEARCHSTORE.
     fn plan(self, key: &Bytes, to: Option<&Bytes>) -> Result<Plan, Reply> {
         let (from, to) = (key.clone(), to.cloned().or_else(|| self.to.clone()));
         Plan::optimistic([key], move |txn| {
@@ -472,6 +481,7 @@ impl Search {
     }
 }
 
+/// Parses a radius and the name of its unit. Returns the circle, and the metres of that unit.
 fn circle(radius: &Bytes, name: &Bytes) -> Result<(Shape, f64), Reply> {
     let number = degrees(radius).map_err(|_| Reply::error("ERR need numeric radius"))?;
     if number < 0.0 {

@@ -26,13 +26,13 @@ use crate::{
 /// How pending entries go to another consumer.
 struct ClaimOptions {
     consumer: Bytes,
-    /// Only those that were delivered so long ago.
+    /// Only entries that have been idle for at least this long are claimed.
     min_idle_ms: i64,
-    /// When they count as delivered: at this time, or so long ago. Otherwise now.
+    /// The new delivery time, from TIME or IDLE. The default is now.
     delivered: Option<Delivered>,
-    /// How often they count as delivered. Otherwise once more than before.
+    /// The new delivery count, from RETRYCOUNT. By default, the count rises by one.
     deliveries: Option<u64>,
-    /// Whether the reply has no fields. Then the entries do not count as delivered again.
+    /// JUSTID: the reply has no fields, and the delivery count does not rise.
     only_ids: bool,
 }
 
@@ -66,7 +66,8 @@ impl ClaimOptions {
         group.set_pending(Pending { consumer, delivered_ms, deliveries, ..entry });
     }
 
-    /// The reply with an entry. `None` if the capacity is used up.
+    /// The reply for the entry at index `at` of the stream. `None` if the command has reached its
+    /// limit of entries or bytes.
     fn reply(
         &self,
         group: &ConsumerGroup<'_>,
@@ -135,13 +136,14 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
             budget::step(ENTRY_STEPS)?;
             let entry = pending_one(&stream, &name, *id);
             let Some(at) = find(&stream, *id) else {
-                // It was deleted.
+                // The entry is not in the stream, so it leaves the PEL.
                 entry.into_iter().for_each(|entry| group.confirm(entry));
                 continue;
             };
+            // FORCE adds an entry that is not pending to the PEL.
             let new = Pending { id: *id, consumer: b"", delivered_ms: 0, deliveries: 1 };
             let Some(entry) = entry.or(forces.then_some(new)) else { continue };
-            // One that is named again has just been delivered.
+            // An ID that the command repeats has just been delivered, so it is not idle.
             let is_recent = idle(&entry, now_ms) < claim.min_idle_ms || !claimed.insert(*id);
             if entry != new && claim.min_idle_ms > 0 && is_recent {
                 continue;
@@ -156,8 +158,9 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
-    /// As in Redis: without COUNT, and how many entries are looked at for each that is claimed.
+    /// The default of COUNT, as in Redis.
     const COUNT: usize = 100;
+    /// As in Redis, the command examines at most this many pending entries for each of COUNT.
     const LOOKS: usize = 10;
     let [key, name] = [1, 2].map(|at| arguments[at].clone());
     let mut claim = ClaimOptions::new(&arguments[3], &arguments[4], "XAUTOCLAIM")?;

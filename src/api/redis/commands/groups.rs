@@ -1,8 +1,9 @@
-//! Groups of consumers, which share the entries of a stream.
+//! The commands of consumer groups, which share the entries of a stream.
 //!
-//! Each entry goes to one consumer of a group. It stays pending until the consumer confirms it, so
-//! another one can claim it if the consumer has died. The stream keeps all of this as
-//! [`StreamMetadata`]s.
+//! Each entry goes to one consumer of a group. It stays in the pending entries list (PEL) until the
+//! consumer acknowledges it, so another consumer can claim it if the first has died. A stream is a
+//! list: groups, consumers and pending entries are [`StreamMetadata`] elements (*marks*) before the
+//! entries.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,7 @@ use crate::{
     state::{Edit, End, EntryId, Operation, StreamMetadata, validate_key},
 };
 
-/// The commands of this file, and those that give entries to consumers.
+/// The commands of this file, and XCLAIM, XAUTOCLAIM and XINFO.
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new(
         "xgroup",
@@ -95,7 +96,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     .subcommands(help::XINFO),
 ];
 
-/// The ID in an argument; `None` for that of the last entry.
+/// The ID in an argument; `None` for `$`, the stream's last ID.
 fn id_or_last(text: &[u8]) -> Result<Option<EntryId>, Reply> {
     if text == b"$" { Ok(None) } else { id(text, 0).map(Some) }
 }
@@ -118,7 +119,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
                 creates = true;
                 after
             }
-            // XINFO counts them itself.
+            // Accepted and ignored: XINFO computes the number of read entries.
             (b"entriesread", [count, after @ ..]) if integer(count)? >= -1 => after,
             (b"entriesread", [_, ..]) => {
                 return Err(Reply::error("ERR value for ENTRIESREAD must be positive or -1"));
@@ -170,6 +171,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
             let consumer = arguments[4].clone();
             Box::new(move |txn, _| {
                 let mut found = existing(txn, &key, &group)?;
+                // DELCONSUMER also drops the consumer's pending entries, and counts them.
                 let mut count = 0;
                 let stream = found.stream.clone();
                 for entry in pending(&stream, &group, EntryId::MIN) {
@@ -190,7 +192,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
     }))
 }
 
-/// A stream that XGROUP needs.
+/// The stream at `key`, or XGROUP's error for a missing key.
 fn present(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Collection, Reply> {
     stream(txn, key)?.ok_or_else(|| {
         Reply::error(
@@ -200,7 +202,7 @@ fn present(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Collection, Reply> {
     })
 }
 
-/// A group that XGROUP needs.
+/// The consumer group, or XGROUP's error for a missing key or group.
 fn existing<'a>(
     txn: &mut CheckedTxn<'_>,
     key: &'a Bytes,
@@ -210,7 +212,8 @@ fn existing<'a>(
     ConsumerGroup::find(txn, key, group)?.ok_or_else(|| no_group(key, group))
 }
 
-/// Creates a group that gets the entries after an ID, or after the last one.
+/// Creates a group that gets the entries after `from`, or after the last one. `creates` is
+/// MKSTREAM.
 fn create(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -219,7 +222,7 @@ fn create(
     creates: bool,
 ) -> Result<Reply, Reply> {
     if creates && stream(txn, key)?.is_none() {
-        // An empty stream has this mark.
+        // An empty stream has one element: the mark with its last ID.
         let elements = vec![StreamMetadata::Last(EntryId::default()).element()];
         let edit = Edit::Push { end: End::Last, elements, creates };
         write(txn, Operation::Edit { key: key.clone(), value_type: STREAM, edit })?;

@@ -265,6 +265,7 @@ fn hincrby(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn hincrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
     let [_, key, field, delta] = arguments else { return Err(Reply::error(SYNTAX)) };
+    // Only checks that the increment is a float.
     decimal::sum(b"0", delta)?;
     let (edited, field, delta) = (key.clone(), field.clone(), delta.clone());
     Plan::optimistic([key], move |txn| {
@@ -275,6 +276,7 @@ fn hincrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
         decimal::sum(before, b"0").map_err(|_| Reply::error("ERR hash value is not a float"))?;
         let sum = Bytes::from(decimal::sum(before, &delta)?);
         let (name, value) = (field.clone(), sum.clone());
+        // From feature level 3 on, a field can have a TTL, which the increment keeps.
         let edit = match txn.feature_level() {
             3.. => HashEdit::Put(vec![(name, Some(value), Ttl::Keep)]),
             _ => HashEdit::Set { fields: vec![(name, value)], if_absent: false },

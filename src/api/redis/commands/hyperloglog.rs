@@ -1,8 +1,11 @@
-//! Counters of different elements that stay small, in the format of Redis.
+//! HyperLogLog: PFADD, PFCOUNT and PFMERGE, on strings in the format of Redis.
 //!
-//! An element sets one of 16,384 registers to the number of zeros with which its hash ends. The
-//! registers tell about how many elements there were, with an error of 0.8 %. A value has a head of
-//! 16 bytes, and then the registers: all with 6 bits each, or runs of equal ones.
+//! An element's hash chooses one of 16,384 registers. The register rises to the number of trailing
+//! zeros in the rest of the hash, plus one. The registers give an estimate of the cardinality, with
+//! a standard error of 0.8 %.
+//!
+//! A value has a header of 16 bytes: "HYLL", the encoding, 3 unused bytes, and a cached
+//! cardinality. The registers follow: *dense*, with 6 bits each, or *sparse*, run-length encoded.
 
 use bytes::Bytes;
 
@@ -45,19 +48,21 @@ const DENSE_BYTES: usize = HEAD_BYTES + REGISTERS * REGISTER_BITS / 8;
 const MAGIC: &[u8] = b"HYLL";
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// The head ends with the last count. This flag in its last byte says that it is outdated.
+/// This flag in the header's last byte marks the cached cardinality as outdated. Larder sets it at
+/// each write, and never reads the cache.
 const OUTDATED: u8 = 1 << 7;
-/// Runs with more bytes, or higher registers, become dense, as in Redis.
+/// A value becomes dense if its sparse registers take more bytes, as in Redis.
 const MAX_SPARSE_BYTES: usize = 3000;
+/// The highest register that the sparse encoding can hold.
 const MAX_SPARSE_VALUE: u8 = 32;
 
 const NOT_A_COUNTER: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 const DAMAGED: &str = "INVALIDOBJ Corrupted HLL object detected";
 
-/// The registers of a counter.
+/// The decoded registers of a HyperLogLog, one in each byte.
 type Registers = [u8; REGISTERS];
 
-/// The register of an element, and the least value that it gets.
+/// The index of an element's register, and the value to which the element raises it.
 fn place(element: &[u8]) -> (usize, u8) {
     let hash = murmur(element);
     let rest = hash >> INDEX_BITS | 1 << VALUE_BITS;
@@ -84,10 +89,10 @@ fn murmur(data: &[u8]) -> u64 {
     mix(mix(hash).wrapping_mul(FACTOR))
 }
 
-/// Raises a register of a value that has all with 6 bits each. Returns whether it was lower.
+/// Raises register `at` of a dense value to `least`. Returns whether the register was lower.
 fn raise(value: &mut [u8], at: usize, least: u8) -> bool {
     let (byte, shift) = (HEAD_BYTES + at * REGISTER_BITS / 8, at * REGISTER_BITS % 8);
-    // The last register ends with the value.
+    // A register may span two bytes. No byte follows the last register.
     let next = value.get(byte + 1).copied().unwrap_or(0);
     let mut two = u16::from_le_bytes([value[byte], next]);
     let is_lower = (two >> shift & 63) < u16::from(least);
@@ -99,7 +104,7 @@ fn raise(value: &mut [u8], at: usize, least: u8) -> bool {
     is_lower
 }
 
-/// Whether a value has all registers with 6 bits each.
+/// Whether a value is a HyperLogLog in the dense encoding.
 fn is_dense(value: &[u8]) -> bool {
     value.starts_with(MAGIC) && value.get(MAGIC.len()) == Some(&DENSE) && value.len() == DENSE_BYTES
 }
@@ -125,7 +130,8 @@ fn decode(value: &[u8]) -> Result<Box<Registers>, Reply> {
     Ok(registers)
 }
 
-/// Reads runs: `00` and a length for zeros, `01` and a longer one, `1`, a value and a length.
+/// Decodes sparse registers; `None` if they are corrupt. A run is `00llllll` or `01llllll llllllll`
+/// for zeros, or `1vvvvvll` for a value. Lengths and values are stored minus one.
 fn decode_sparse(mut body: &[u8], registers: &mut Registers) -> Option<()> {
     let mut at = 0;
     while let Some((first, rest)) = body.split_first() {
@@ -144,7 +150,7 @@ fn decode_sparse(mut body: &[u8], registers: &mut Registers) -> Option<()> {
     (at == REGISTERS).then_some(())
 }
 
-/// The value with these registers.
+/// Encodes the registers: sparse if they fit, and otherwise dense.
 fn encode(registers: &Registers) -> Vec<u8> {
     let head = |encoding| [MAGIC, &[encoding], &[0; 10], &[OUTDATED]].concat();
     let is_small = registers.iter().all(|value| *value <= MAX_SPARSE_VALUE);
@@ -159,6 +165,7 @@ fn encode(registers: &Registers) -> Vec<u8> {
     value
 }
 
+/// Appends the sparse registers to the header in `value`; `None` if they take too many bytes.
 fn encode_sparse(mut value: Vec<u8>, registers: &Registers) -> Option<Vec<u8>> {
     let zeros = |value: &mut Vec<u8>, count: usize| match count {
         0 => {}
@@ -190,7 +197,8 @@ fn encode_sparse(mut value: Vec<u8>, registers: &Registers) -> Option<Vec<u8>> {
 fn estimate(registers: &Registers) -> u64 {
     /// The limit of the factor for many registers: `1 / (2 ln 2)`.
     const FACTOR: f64 = 0.721_347_520_444_481_7;
-    // Four at a time, because equal neighbours would wait for each other.
+    // Four partial histograms of the registers, so that the CPU need not increment one counter
+    // twice in a row.
     let mut parts = [[0_u32; 64]; 4];
     for four in registers.as_chunks::<4>().0 {
         parts.iter_mut().zip(four).for_each(|(part, value)| part[usize::from(*value)] += 1);
@@ -206,6 +214,7 @@ fn estimate(registers: &Registers) -> u64 {
     (FACTOR * all * all / sum).round() as u64
 }
 
+/// The function τ of Ertl's paper, which corrects for saturated registers.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
@@ -222,6 +231,7 @@ fn tau(mut x: f64) -> f64 {
     }
 }
 
+/// The function σ of Ertl's paper, which corrects for registers that are 0.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -249,6 +259,7 @@ fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, elements) = (arguments[1].clone(), arguments[2..].to_vec());
     Plan::optimistic([&arguments[1]], move |txn| {
         let old = string(txn.get(&key)?)?;
+        // A dense value is changed without decoding all registers.
         if let Some(old) = old.as_ref().filter(|old| is_dense(old)) {
             let mut value = old.to_vec();
             let raised = elements.iter().map(|element| place(element));
@@ -276,7 +287,7 @@ fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
     })
 }
 
-/// Writes the registers. Of a large value, only what has changed enters the log.
+/// Writes the registers. If a large value keeps its length, only its changed bytes enter the log.
 fn keep(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -290,7 +301,7 @@ fn keep(
     }
 }
 
-/// The registers of several counters in one.
+/// The union of several HyperLogLogs: the maximum of each register.
 fn union(txn: &mut CheckedTxn<'_>, keys: &[Bytes]) -> Result<Box<Registers>, Reply> {
     let mut all = Box::new([0; REGISTERS]);
     for key in keys {

@@ -1,4 +1,4 @@
-//! INFO and CONFIG: what the node tells of itself.
+//! INFO and CONFIG: the node's statistics and settings, under the names that Redis uses.
 
 use std::{
     fmt::Write as _,
@@ -56,6 +56,7 @@ pub(crate) fn describe(client: &Client, arguments: &Arguments) -> Reply {
     Reply::text(text)
 }
 
+/// The fields of a section of INFO: name and value.
 pub(super) type Lines = Vec<(String, String)>;
 
 fn sections(client: &Client) -> [(&'static str, Lines); 9] {
@@ -176,7 +177,8 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
     ]
 }
 
-/// The keyspaces with the keys that DBSIZE counts. A cluster client adds up those of all primaries.
+/// The keyspaces for the Keyspace section, with the keys that DBSIZE counts. On the Redis Cluster
+/// port, a spread keyspace has only this shard's keys, because clients add up all primaries.
 fn counted_here(client: &Client, all: &[KeyspaceInfo]) -> Vec<KeyspaceInfo> {
     let cluster = &client.node.cluster;
     let Some(shards) = cluster.router().filter(|_| client.port != Port::Usual) else {
@@ -244,7 +246,8 @@ fn processor_time() -> Option<Lines> {
 pub(crate) fn config(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     let name = subcommand(arguments);
     let arity = |count| check_arity(&format!("config|{name}"), count, arguments);
-    // For other roles, changes have no effect: tools send them when they connect.
+    // SET and RESETSTAT take effect only for a role that may write everything. Other roles get OK,
+    // because tools send these commands when they connect.
     let affects_others = client.node.access.allows_all(client.role());
     match name.as_str() {
         "get" => {
@@ -324,12 +327,14 @@ fn settings(client: &Client) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// The keyspace of the client's database. One that shares its max memory has the used memory and
-/// the max memory of the whole group.
+/// The keyspace of the client's database. "default" (id 0) and the implicit numbered databases
+/// share one max memory. For any of them, this returns "default" with the used memory and the max
+/// memory of the whole group.
 fn selected(client: &Client) -> Option<KeyspaceInfo> {
     let name = client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME);
     let all = client.node.cluster.all_keyspaces();
     let found = all.iter().find(|keyspace| keyspace.name == name);
+    // A keyspace outside that group has its own numbers.
     if found.map_or(database_id(name).is_none(), |one| one.id != 0 && !is_database(one.id)) {
         return found.cloned();
     }

@@ -73,7 +73,8 @@ pub(super) const SAME_KEY: &str = "ERR source and destination objects are the sa
 const SCAN_COUNT: usize = 10;
 /// The most keys that one SCAN looks at.
 const MAX_SCANNED: usize = 10_000;
-/// A prefix with at most this many keys is answered at once, whatever the COUNT.
+/// If at most this many keys have the prefix of SCAN's pattern, the first reply has all matches,
+/// whatever the COUNT.
 const MAX_OF_PREFIX: usize = 1_000;
 /// The most bytes of keys in the reply to KEYS.
 pub(crate) const MAX_KEYS_BYTES: usize = 64 * 1024 * 1024;
@@ -140,8 +141,8 @@ pub(super) fn copy(arguments: &Arguments) -> Result<Plan, Reply> {
     transfer(arguments, false, replaces, Reply::from)
 }
 
-/// Gives the second key the value and the deadline of the first. `reply` is told whether that
-/// happened.
+/// Gives the second key the value and the deadline of the first. `is_move` deletes the first key,
+/// and `replaces` overwrites an existing second key. `reply` gets whether that happened.
 fn transfer(
     arguments: &Arguments,
     is_move: bool,
@@ -156,7 +157,8 @@ fn transfer(
         if !replaces && txn.get(&to)?.is_some() {
             return Ok(reply(false));
         }
-        // Members of release 0.5 would copy a string, so it must count as a part of the write.
+        // Below `METERED_LEVEL`, a member may copy a string and not share it. So the string goes
+        // into a Set, where it counts toward the size of the write.
         if from != to && (txn.feature_level() >= METERED_LEVEL || found.value_type.has_elements()) {
             let (from, to) = (from.clone(), to.clone());
             write(txn, Operation::Transfer { from, to, copies: !is_move })?;
@@ -184,7 +186,7 @@ fn keys(arguments: &Arguments) -> Result<Plan, Reply> {
     let pattern = Pattern::new(&arguments[1])?;
     Plan::optimistic([], move |txn| {
         let view = txn.view(pattern.prefix())?.clone();
-        // It fails only at a limit of the whole request.
+        // `all_keys` fails only at a limit of the whole request, so the transaction aborts.
         let too_many = || Error::Invalid(TOO_MANY_KEYS.trim_start_matches("ERR ").into());
         all_keys(&view, &pattern).map_err(|_| txn.abort(too_many()).into())
     })
@@ -240,8 +242,8 @@ impl Scan {
         Ok(scan)
     }
 
-    /// Reads the next keys, from the newest to the oldest. New keys are never in the way, so the
-    /// scan ends however much is written, and it goes on at any node.
+    /// Returns the next cursor and the matching keys. The scan runs from the newest key to the
+    /// oldest, so it ends however many keys are added. The cursor is valid on every node.
     fn read(&self, view: &View) -> Result<(u64, Vec<Reply>), Reply> {
         if self.cursor == 0 && !self.pattern.prefix().is_empty() {
             let range = Range { prefix: self.pattern.prefix(), ..Range::default() };
@@ -324,7 +326,7 @@ fn flushall<'a>(
 ) -> BoxFuture<'a, Result<Reply, Reply>> {
     async move {
         check_flush(arguments)?;
-        // Other keyspaces belong to others: SELECT cannot reach them.
+        // Only "default" and the keyspaces with a number as their name are Redis databases.
         let keyspaces = client.current_keyspaces().await?;
         let keyspaces = keyspaces.into_iter().map(|keyspace| keyspace.name);
         let numbers = keyspaces.filter(|name| number(name.as_bytes()).is_some());
@@ -335,7 +337,7 @@ fn flushall<'a>(
         }
         for name in all {
             client.flush(name.try_into()?).await?;
-            // The next database may fail.
+            // Invalidates client-side caches after each database, because the next flush may fail.
             client.node.tracking.changed_all();
         }
         Ok(Reply::OK)

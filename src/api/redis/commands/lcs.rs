@@ -1,4 +1,4 @@
-//! LCS: what two texts have in common.
+//! LCS: the longest common subsequence of two strings, by dynamic programming.
 
 use bytes::Bytes;
 
@@ -27,12 +27,12 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new(
     "Returns the longest common subsequence of two strings",
 )];
 
-/// The most pairs of bytes that are compared. Each takes 2 bytes.
+/// The most pairs of bytes that are compared. Each takes 4 bytes in the table.
 const MAX_PAIRS: usize = 32 * 1024 * 1024;
-/// A look at the clock after so many pairs.
+/// The number of pairs that count as one step of the request's budget.
 const PAIRS_OF_STEP: usize = 64;
 
-/// What the reply has.
+/// The options LEN, IDX, WITHMATCHLEN and MINMATCHLEN, in this order.
 #[derive(Clone, Copy, Default)]
 struct Options {
     only_length: bool,
@@ -41,7 +41,7 @@ struct Options {
     least: usize,
 }
 
-/// A run of equal bytes: the first places in both texts, and its length.
+/// A run of equal bytes: its start in the first string, its start in the second, and its length.
 type Match = (usize, usize, usize);
 
 fn lcs(arguments: &Arguments) -> Result<Plan, Reply> {
@@ -110,9 +110,9 @@ fn reply(one: &[u8], other: &[u8], options: Options) -> Reply {
     ])
 }
 
-/// The longest common part, and its runs from the last to the first.
+/// The longest common subsequence, and its runs from the last to the first.
 fn compare(one: &[u8], other: &[u8]) -> (Vec<u8>, Vec<Match>) {
-    // The length of the common part of two beginnings.
+    // `lengths[i * width + j]` is the length of the LCS of `one[..i]` and `other[..j]`.
     let width = other.len() + 1;
     let mut lengths = vec![0_u32; (one.len() + 1) * width];
     for (i, a) in one.iter().enumerate() {

@@ -1,6 +1,6 @@
 //! MONITOR: shows a client the commands of all clients of its node.
 //!
-//! The limits of subscribers apply: who does not read fast enough loses the connection.
+//! The limits of subscribers apply: a client that reads too slowly loses its connection.
 
 use crate::api::redis::{
     planning::command::{Command, Flag, Keys, Run},
@@ -29,12 +29,13 @@ fn monitor(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
     Ok(Reply::OK)
 }
 
-/// Shows a command to the clients that have sent MONITOR. Those before a login may have secrets.
+/// Shows a command to the clients that have sent MONITOR. Commands that are allowed before a login,
+/// such as AUTH, are left out, because they may contain a token.
 pub(crate) fn show(client: &Client, command: &Command, arguments: &Arguments) {
     if !client.node.channels.is_monitored() || command.has(Flag::BeforeLogin) {
         return;
     }
-    // Queued commands run now.
+    // EXEC runs the queued commands, so they are shown before it.
     let queue = client.transactions.queue.iter();
     let queued = queue.filter(|_| matches!(command.run, Run::Exec)).flat_map(|queue| queue.all());
     for words in queued.chain([arguments.into()]) {

@@ -1,10 +1,11 @@
-//! SUBSCRIBE and PUBLISH.
+//! Pub/Sub: SUBSCRIBE, UNSUBSCRIBE and their variants, PUBSUB, and the table row of PUBLISH.
 //!
 //! A message goes to the subscribers on this node at once, and to the other members in the
 //! background ([`Messaging::publish`](crate::service::Messaging::publish)). It arrives at most
 //! once. The members tell each other their subscribers
 //! ([`subscriptions`](crate::api::redis::node::messages::subscriptions)). Sharded Pub/Sub has a
-//! namespace of its own, which patterns do not match.
+//! namespace of its own, which patterns do not match: inside the cluster, the name of a shard
+//! channel has a prefix. `inside` and `sharded` add that prefix, and `shown` removes it.
 
 use std::collections::HashSet;
 
@@ -116,8 +117,9 @@ pub(crate) async fn subscribe(
     client.subscriber().check(kind, &arguments[1..])?;
     let names: Vec<_> = arguments[1..].iter().map(|name| topics.inside(name)).collect();
     for name in &names {
-        // Notifications, and messages for patterns, are checked one by one. The keys that a client
-        // must drop are always keys that it may read.
+        // Only a plain channel needs its permission now. Keyspace notifications and messages for
+        // patterns are checked one by one. `__redis__:invalidate`, the channel of client-side
+        // caching, names only keys that the client may read.
         if kind == Kind::Channel && !gets_notifications(name) && name != CHANNEL {
             client.check_channel(name, Right::Read)?;
         }
@@ -135,7 +137,7 @@ pub(crate) async fn subscribe(
     Ok(names.iter().map(confirm).collect())
 }
 
-/// UNSUBSCRIBE. Returns the messages that are on their way, and then the replies. A client does not
+/// UNSUBSCRIBE. Returns the client's undelivered messages, and then the replies. A client does not
 /// expect messages afterwards, and might take them for replies.
 pub(crate) fn unsubscribe(
     client: &mut Client,
@@ -167,6 +169,7 @@ fn pubsub(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     inspect(client, arguments)
 }
 
+/// PUBSUB, for a client or a script.
 fn inspect(client: &Client, arguments: &Arguments) -> Result<Reply, Reply> {
     let name = subcommand(arguments);
     let arity = |count| check_arity(&format!("pubsub|{name}"), count, arguments);
@@ -184,6 +187,8 @@ fn inspect(client: &Client, arguments: &Arguments) -> Result<Reply, Reply> {
             let nodes = shards.iter().flatten().flat_map(|shard| &shard.nodes);
             let seen: HashSet<_> = nodes.map(|node| node.id).collect();
             let pair = |channel: &Bytes| {
+                // `shards` is `None` for a standalone client, for which this node counts all nodes.
+                // Otherwise `shards[0]` is this node's shard, and `nodes[0]` its primary.
                 let is_primary = shards.as_ref().is_none_or(|shards| {
                     shards[0].nodes[0].id == me && shards[0].partitions.has(partition(channel))
                 });
@@ -195,7 +200,9 @@ fn inspect(client: &Client, arguments: &Arguments) -> Result<Reply, Reply> {
             Ok(Reply::Array(names.iter().flat_map(pair).collect()))
         }
         ("numpat", _) => arity(2).map(|()| match client.cluster_nodes() {
+            // A cluster client asks every node, so it gets the patterns of this node only.
             Some(_) => channels.count().1.into(),
+            // A standalone client gets those of all nodes.
             None => channels.patterns().into(),
         }),
         _ => Err(other_subcommand(help::PUBSUB, arguments)),

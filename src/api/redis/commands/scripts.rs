@@ -1,4 +1,4 @@
-//! EVAL and SCRIPT.
+//! SCRIPT, and the table rows of EVAL and its variants, which `execution` runs.
 //!
 //! `SCRIPT LOAD` keeps a script in a keyspace, because the next command of the same client may
 //! reach another node.
@@ -38,7 +38,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 const TEXT: Run = Run::Script(Source::Text);
 const SHA1: Run = Run::Script(Source::Sha1);
 
-/// Gives a command another script, and the name that fits to it. `writes` is whether it may write.
+/// Rewrites the command in `words` to run `script`, which is a text or a SHA-1 as `source` says.
+/// The name becomes EVAL or EVALSHA, or its `_RO` form unless the script `writes`.
 pub(crate) fn replace(words: &mut [Bytes], source: Source, script: Bytes, writes: bool) {
     let fits = |one: &&Command| {
         matches!(one.run, Run::Script(own) if own == source) && one.may_write() == writes
@@ -49,8 +50,8 @@ pub(crate) fn replace(words: &mut [Bytes], source: Source, script: Bytes, writes
     }
 }
 
-/// Checks that the client has any right in its keyspace. A script takes processor time, and the
-/// node remembers it.
+/// Checks that the client has any permission in its keyspace. Even a script without keys needs one,
+/// because it takes CPU time and the node caches it.
 pub(crate) fn check_reader(client: &Client) -> Result<(), Reply> {
     let keyspace = client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME);
     client.check(client.node.access.sees(client.role(), keyspace), "run scripts here")
@@ -89,7 +90,7 @@ pub(crate) fn script<'a>(
 
 /// SCRIPT LOAD.
 async fn load(client: &Client, text: &Bytes) -> Result<Reply, Reply> {
-    // The node writes the script, so the client needs no right to its keyspace.
+    // The node itself writes to the keyspace of scripts, so any permission to write is enough.
     client.check(client.node.access.writes(client.role()), "load scripts")?;
     let (scripts, sha1) = (&client.node.scripts, sha1(text));
     let accepted = scripts.accept(text)?;

@@ -1,4 +1,5 @@
-//! Commands about the node, and about how it stores values.
+//! The commands with which clients and tools inspect a Redis server: COMMAND, TIME, ROLE, WAIT,
+//! ACL, MEMORY, OBJECT and others. `info` implements INFO and CONFIG.
 
 use bytes::Bytes;
 
@@ -142,7 +143,7 @@ fn commands(arguments: &Arguments) -> Result<Reply, Reply> {
                             let pattern = Pattern::new(&value.to_ascii_lowercase().into())?;
                             all().filter(|name| pattern.matches(name.as_bytes())).collect()
                         }
-                        // Larder has no modules and no categories.
+                        // Larder has no modules, and does not filter by ACL category.
                         b"module" | b"aclcat" => Vec::new(),
                         _ => return Err(Reply::error(SYNTAX)),
                     }
@@ -179,7 +180,8 @@ fn role(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
     Ok(Replication::of(client).reply())
 }
 
-/// Each write is on a majority before its reply, so this many other members have it.
+/// WAIT returns at once: each write is on a majority before its reply. The result is the size of a
+/// majority minus one.
 fn wait(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     let (_, timeout) = (integer(&arguments[1])?, integer(&arguments[2])?);
     if timeout < 0 {
@@ -189,7 +191,8 @@ fn wait(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     Ok((voters / 2).into())
 }
 
-/// Each write is on the disks of a majority before its reply. The first number is this node's.
+/// WAITAOF returns at once: each write is on the disks of a majority before its reply. The result
+/// is 1 for the local fsync, and the count of WAIT.
 fn waitaof(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     let (own, _) = (integer(&arguments[1])?, integer(&arguments[2])?);
     if !(0..=1).contains(&own) {
@@ -199,7 +202,7 @@ fn waitaof(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     Ok(Reply::Array(vec![Reply::Integer(1), others]))
 }
 
-/// The category of the commands with this flag.
+/// The ACL category of the commands with `Flag::Dangerous`.
 const DANGEROUS: &str = "dangerous";
 
 /// The access file defines the roles. A client that looks for users finds its own role, which may
@@ -248,6 +251,8 @@ fn memory(arguments: &Arguments) -> Result<Plan, Reply> {
                 [name, count] if name.eq_ignore_ascii_case(b"samples") => _ = integer(count)?,
                 _ => return Err(Reply::error(SYNTAX)),
             }
+            // The bytes that count toward max memory. Small collections are packed, which saves
+            // some of the `counted` bytes of a tree.
             let fixed = key.len() + ENTRY_OVERHEAD_BYTES as usize;
             Plan::read(key, move |found, _| {
                 found.map_or(Reply::Null, |found| {
@@ -298,7 +303,7 @@ fn object(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::read(&arguments[2], move |found, _| found.map_or(Reply::Null, |found| reply(&found)))
 }
 
-/// The reply to a subcommand that has nothing to report, if it has one of these arities.
+/// Returns the empty `reply` of a subcommand, if its arguments fit one of these arities.
 fn nothing(arities: &[i8], arguments: &Arguments, reply: Reply) -> Result<Reply, Reply> {
     let command = String::from_utf8_lossy(&arguments[0]).to_ascii_lowercase();
     let name = format!("{command}|{}", subcommand(arguments));

@@ -1,4 +1,5 @@
-//! SORT: the elements of a key in an order that other keys may give.
+//! SORT and SORT_RO: sort the elements of a list, set or sorted set. The options BY and GET name
+//! other keys, which supply the weights and the returned values.
 
 use std::cmp::Ordering;
 
@@ -36,7 +37,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         .with(&[Flag::Dangerous]),
 ];
 
-/// The name of another key, with the element in place of a star, or a field of such a hash.
+/// The pattern of BY or GET, such as `user:*->age`. The element replaces the star, which gives a
+/// key. A `field` after the arrow means that this key is a hash.
 #[derive(Clone)]
 struct Pattern {
     before: Bytes,
@@ -73,23 +75,27 @@ impl Pattern {
     }
 }
 
-/// What the reply has of each element.
+/// One GET option: what the reply contains for each element.
 enum Get {
     Element,
-    /// `None` never has a value.
+    /// `None` for a pattern without a star, which always yields nil.
     Value(Option<Pattern>),
 }
 
 #[derive(Default)]
 struct Options {
-    /// What decides in place of the element.
+    /// BY: the pattern of the keys that hold the weights. Without it, the element is its own
+    /// weight.
     by: Option<Pattern>,
-    /// Whether the elements keep their order.
+    /// Whether BY has a pattern without a star, such as `nosort`, which skips the sorting.
     keeps_order: bool,
+    /// ALPHA: compares bytes instead of numbers.
     is_text: bool,
     is_descending: bool,
+    /// LIMIT: the offset and the count.
     limit: Option<(i64, i64)>,
     get: Vec<Get>,
+    /// STORE: the destination key.
     to: Option<Bytes>,
 }
 
@@ -136,13 +142,13 @@ impl Options {
         Ok(options)
     }
 
-    /// The elements that the limit leaves, in their order.
+    /// Sorts the elements, and applies LIMIT.
     fn chosen(&self, txn: &mut CheckedTxn<'_>, all: &Collection) -> Result<Vec<Bytes>, Reply> {
         let (skip, count) = self.limit.unwrap_or((0, -1));
         let skip = usize::try_from(skip).unwrap_or(0).min(all.len());
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len() - skip);
         let copied = |places| all.range(places).map(Bytes::copy_from_slice).collect::<Vec<_>>();
-        // A set has no order that others could know.
+        // A set has no defined order, so STORE sorts it alphabetically even with `BY nosort`.
         let is_set = all.value_type() == ValueType::Set;
         let by_name = self.keeps_order && is_set && self.to.is_some();
         if !self.keeps_order || by_name {
@@ -156,6 +162,7 @@ impl Options {
         Ok(copied(skip..skip + count))
     }
 
+    /// Sorts the elements by their weights. `by_name` forces an alphabetical order.
     fn sorted(
         &self,
         txn: &mut CheckedTxn<'_>,
@@ -193,7 +200,7 @@ impl Options {
     }
 }
 
-/// What decides the place of an element.
+/// The sort key of an element.
 #[derive(PartialEq, Eq)]
 enum Weight {
     Number(Score),

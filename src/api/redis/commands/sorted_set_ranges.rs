@@ -20,7 +20,7 @@ use crate::{
 
 const SORTED_SET: ValueType = ValueType::SortedSet;
 
-/// By what a range chooses members.
+/// What the bounds of a range are: ranks (`Place`), scores (BYSCORE) or members (BYLEX).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
     Place,
@@ -28,13 +28,13 @@ enum By {
     Name,
 }
 
-/// The places in two arguments.
+/// Parses a range of ranks.
 pub(crate) fn places(first: &Bytes, last: &Bytes) -> Result<Span, Reply> {
     Ok(Span::Places(integer(first)?, integer(last)?))
 }
 
-/// Parses the bounds and options of a range: what it wants, and whether with scores. `by` and
-/// `backwards` are set if the name of the command says so.
+/// Parses the bounds and options of a range. Returns the query, and whether WITHSCORES is given.
+/// The older commands, such as ZREVRANGE, imply `by` and `backwards`, and refuse these options.
 fn parse(arguments: &[Bytes], by: Option<By>, backwards: bool) -> Result<(Wanted, bool), Reply> {
     let (mut chosen, mut turned, mut limit, mut has_scores) = (by, backwards, None, false);
     let is_general = by.is_none() && !backwards;
@@ -64,7 +64,7 @@ fn parse(arguments: &[Bytes], by: Option<By>, backwards: bool) -> Result<(Wanted
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
-    // Backwards, the higher bound comes first. Places count from the other end instead.
+    // With REV, the higher score or member comes first. Ranks count from the other end instead.
     let (low, high) = match (turned, by) {
         (true, By::Score | By::Name) => (&arguments[1], &arguments[0]),
         _ => (&arguments[0], &arguments[1]),

@@ -33,7 +33,8 @@ enum Aggregate {
     Most,
 }
 
-/// The keys of these commands, for which Redis has an error of its own.
+/// Splits `numkeys key... option...` into keys and options. Without a key, Redis's error names the
+/// command.
 fn inputs<'a>(name: &[u8], arguments: &'a [Bytes]) -> Result<(&'a [Bytes], &'a [Bytes]), Reply> {
     if integer(&arguments[0])? < 1 {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -44,6 +45,7 @@ fn inputs<'a>(name: &[u8], arguments: &'a [Bytes]) -> Result<(&'a [Bytes], &'a [
     counted_keys(arguments)
 }
 
+/// The parsed arguments of a union, an intersection or a difference.
 struct Union {
     how: Combination,
     keys: Vec<Bytes>,
@@ -53,6 +55,7 @@ struct Union {
 }
 
 impl Union {
+    /// `name` is that of the command. `stores` is set for the STORE forms, which refuse WITHSCORES.
     fn parse(
         how: Combination,
         name: &[u8],

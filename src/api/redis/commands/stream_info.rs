@@ -1,4 +1,7 @@
-//! XINFO: descriptions of streams, their groups, and the consumers of these.
+//! XINFO STREAM, GROUPS and CONSUMERS.
+//!
+//! A stream is a list whose metadata (*marks*) precedes the entries: the last ID, and then each
+//! consumer group with its consumers and its pending entries (PEL).
 
 use std::collections::BTreeMap;
 
@@ -23,13 +26,13 @@ use crate::{
     state::{EntryId, Pending, Removed, StreamMetadata, validate_key},
 };
 
-/// What it takes to describe a group.
+/// The steps of the request's budget that describing one consumer group costs.
 const STEPS: usize = 64;
 
-/// What to describe.
+/// The form of XINFO.
 enum What {
     Stream,
-    /// The stream with so many entries, and all of its groups.
+    /// STREAM FULL, with its COUNT: the most entries, and the most pending entries in each list.
     Full(usize),
     Groups,
     /// The consumers of this group.
@@ -58,7 +61,7 @@ pub(crate) fn xinfo(arguments: &Arguments) -> Result<Plan, Reply> {
                 [count, number] if is(count, "count") => integer(number)?,
                 _ => return Err(Reply::error(SYNTAX)),
             };
-            // No count is the same as 0.
+            // A COUNT of 0 or less means no limit.
             What::Full(usize::try_from(most).ok().filter(|most| *most > 0).unwrap_or(usize::MAX))
         }
         _ => return Err(Reply::error(SYNTAX)),
@@ -96,7 +99,7 @@ fn about(stream: &Collection) -> [(&'static str, Reply); 7] {
     let id = |id: EntryId| Reply::bulk(id.to_string());
     [
         ("length", (stream.len() - first).into()),
-        // Clients expect these of Redis, which has such a tree.
+        // Larder has no radix tree, but clients expect these fields.
         ("radix-tree-keys", Reply::Integer(0)),
         ("radix-tree-nodes", Reply::Integer(0)),
         ("last-generated-id", id(last(stream))),
@@ -111,6 +114,7 @@ fn added(stream: &Collection) -> u64 {
     (stream.len() - stream.first_entry()) as u64 + Removed::of(stream).count
 }
 
+/// The reply to XINFO STREAM without FULL.
 fn short(stream: &Collection) -> Reply {
     let first = stream.first_entry();
     let shown = |at: usize| stream.at(at).filter(|_| at >= first).map_or(Reply::Null, entry);
@@ -133,8 +137,8 @@ fn full(stream: &Collection, most: usize) -> Result<Reply, Reply> {
     ])))
 }
 
-/// The groups of a stream, and the last entry that each has got. Like the iterators of a
-/// [`Collection`], this one ends with the request's budget.
+/// The name and the last delivered ID of each consumer group. Like the iterators of a
+/// [`Collection`], this one stops early if the request's budget runs out.
 fn groups(stream: &Collection) -> impl Iterator<Item = (&[u8], EntryId)> {
     let first = stream.at(0).and_then(StreamMetadata::of);
     let mut at = usize::from(matches!(first, Some(StreamMetadata::Last(_))));
@@ -148,8 +152,7 @@ fn groups(stream: &Collection) -> impl Iterator<Item = (&[u8], EntryId)> {
     })
 }
 
-/// How many entries were added up to the last one that a group has got, and how many it has not
-/// got.
+/// The fields `entries-read` and `lag` of a group whose last delivered ID is `last`.
 fn progress(stream: &Collection, last: EntryId) -> [(&'static str, Reply); 2] {
     let lag = last.next().map_or(0, |next| stream.len() - lower_bound(stream, next));
     [("entries-read", count(added(stream).saturating_sub(lag as u64))), ("lag", lag.into())]
@@ -165,7 +168,7 @@ fn group(stream: &Collection, name: &[u8], last: EntryId) -> Reply {
     map(fields.into_iter().chain(progress(stream, last)))
 }
 
-/// The consumers of a group, and when they were last seen.
+/// The name of each consumer of a group, and when it was last seen, in Unix milliseconds.
 fn seen<'a>(stream: &'a Collection, group: &[u8]) -> impl Iterator<Item = (&'a [u8], u64)> {
     let marks = stream.range(stream.consumers_of(group)).filter_map(StreamMetadata::of);
     marks.filter_map(|mark| match mark {
@@ -189,7 +192,7 @@ fn last_deliveries<'a>(stream: &'a Collection, group: &[u8]) -> BTreeMap<&'a [u8
     latest
 }
 
-/// A group with the first pending entries, also of each consumer.
+/// A group in the reply to FULL. Its PEL and that of each consumer show at most `most` entries.
 fn full_group(
     stream: &Collection,
     name: &[u8],
@@ -197,6 +200,7 @@ fn full_group(
     most: usize,
 ) -> Result<Reply, Reply> {
     let (mut all, mut total) = (Vec::new(), 0_usize);
+    // For each consumer: the number of its pending entries, and the replies for the first ones.
     let mut of_consumers = BTreeMap::<&[u8], (usize, Vec<Reply>)>::new();
     for Pending { id, consumer, delivered_ms, deliveries } in pending(stream, name, EntryId::MIN) {
         let id = || Reply::bulk(id.to_string());

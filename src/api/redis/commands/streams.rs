@@ -67,9 +67,9 @@ const BLOCK_BYTES: usize = 4096;
 
 /// The ID of a new entry.
 enum NewId {
-    /// By the date, above all others.
+    /// `*`: the present time, or the next ID if the last one is not older.
     Next,
-    /// The next one with this time.
+    /// `ms-*`: the next sequence number with this time.
     NextOf(u64),
     Given(EntryId),
 }
@@ -104,16 +104,17 @@ impl NewId {
     }
 }
 
-/// How many of the oldest entries to delete.
+/// The validated trimming options of XADD or XTRIM.
 #[derive(Clone, Copy)]
 struct Trim {
     keep: Keep,
-    /// Whether a few more may stay.
+    /// `~`: a few more entries may stay.
     is_approximate: bool,
-    /// The most that are deleted at once.
+    /// LIMIT: the most entries that one command deletes.
     most: usize,
 }
 
+/// The entries that trimming keeps: MAXLEN (`Last`) or MINID (`From`).
 #[derive(Clone, Copy)]
 enum Keep {
     Last(usize),
@@ -126,7 +127,7 @@ struct Options {
     keep: Option<Keep>,
     is_approximate: bool,
     limit: Option<usize>,
-    /// Whether a missing stream stays missing.
+    /// NOMKSTREAM: a missing stream is not created.
     only_present: bool,
 }
 
@@ -171,7 +172,7 @@ impl Options {
         Ok((options, rest))
     }
 
-    /// What to delete.
+    /// Validates the trimming options. `None` without MAXLEN and MINID.
     fn trim(&self) -> Result<Option<Trim>, Reply> {
         let why = match (self.keep, self.limit) {
             (None, Some(_)) => {
@@ -365,16 +366,16 @@ fn xtrim(arguments: &Arguments) -> Result<Plan, Reply> {
 /// The options of XREAD and XREADGROUP, in any order, and the streams after them.
 #[derive(Default)]
 pub(crate) struct Reading<'a> {
-    /// The most entries of each stream.
+    /// COUNT: the most entries of each stream.
     pub(crate) most: Option<usize>,
-    /// How long to wait, if at all.
+    /// BLOCK: `Some(None)` waits for ever.
     pub(crate) block: Option<Option<Duration>>,
     /// The group, and the consumer.
     pub(crate) group: Option<(&'a Bytes, &'a Bytes)>,
-    /// Whether the entries count as confirmed.
+    /// NOACK: the entries do not become pending.
     pub(crate) confirms: bool,
     pub(crate) keys: &'a [Bytes],
-    /// After which entries of each key to read.
+    /// For each key, the ID after which to read.
     pub(crate) after: &'a [Bytes],
 }
 
@@ -389,7 +390,7 @@ impl<'a> Reading<'a> {
             rest = match (&option.to_ascii_lowercase()[..], after) {
                 (b"streams", _) => break after,
                 (b"count", [count, after @ ..]) => {
-                    // No count is the same as 0.
+                    // A COUNT of 0 or less means no limit.
                     let most = usize::try_from(integer(count)?.max(0)).unwrap_or(0);
                     reading.most = Some(most).filter(|most| *most > 0);
                     after

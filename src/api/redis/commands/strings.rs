@@ -1,4 +1,4 @@
-//! Commands on values.
+//! Commands on strings.
 
 use std::ops::Range;
 
@@ -120,7 +120,7 @@ fn get(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn mget(arguments: &Arguments) -> Result<Plan, Reply> {
-    // Other types have no value here.
+    // MGET returns nil for a key of another type.
     let value = |found| Reply::value(string(found).unwrap_or_default());
     Plan::read_all(&arguments[1..], move |found, _| {
         Reply::Array(found.into_iter().map(value).collect())
@@ -143,7 +143,7 @@ fn getrange(arguments: &Arguments) -> Result<Plan, Reply> {
     })
 }
 
-/// The bytes from `start` to `end`, which is included. Negative places count from the end.
+/// The bytes from `start` to `end`, which is included. Negative offsets count from the end.
 fn range(start: i64, end: i64, length: usize) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
         return 0..0;
@@ -178,7 +178,8 @@ fn set(arguments: &Arguments) -> Result<Plan, Reply> {
             _ => Reply::Null,
         });
     }
-    // The reply has the old value even if nothing is written.
+    // IFEQ and IFNE must read the value first. So must GET with NX or XX: its reply has the old
+    // value even if nothing is written.
     Plan::optimistic([&arguments[1]], move |txn| {
         let value = string(txn.get(&key)?)?;
         let holds = match (options.condition, &options.expected) {
@@ -418,8 +419,9 @@ pub(crate) fn overwrite(
     let length = old.len().max(end);
     write(
         txn,
+        // Below feature level 3, the log has no `Overwrite`, and gets the whole value.
         if txn.feature_level() >= 3 {
-            // Without another owner, the transaction changes its value in place.
+            // Without this reference, the transaction can change the value in place.
             drop(old);
             Operation::Overwrite { key: key.clone(), at: offset as u64, part: part.clone() }
         } else {
@@ -439,7 +441,8 @@ pub(crate) fn rewrite(
     old: &Bytes,
     new: Vec<u8>,
 ) -> Result<(), Reply> {
-    /// Two parts with fewer equal bytes between them are one.
+    /// The values are compared in blocks of this many bytes. Adjacent changed blocks form one
+    /// write.
     const GAP: usize = 32;
     let new = Bytes::from(new);
     let mut parts: Vec<Range<usize>> = Vec::new();

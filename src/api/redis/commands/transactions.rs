@@ -1,4 +1,8 @@
 //! MULTI, DISCARD and WATCH, and the queue of a transaction. `execution::exec` runs the queue.
+//!
+//! A transaction that outgrows the usual limits becomes *large*, if the cluster allows that: its
+//! queue then *packs* the commands on data into a compact form, and higher limits apply. A refused
+//! command *breaks* the queue, so that EXEC fails.
 
 use std::collections::HashSet;
 
@@ -50,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("unwatch", 1, Keys::None, Run::Client(unwatch), "Stops watching all keys"),
 ];
 
-/// The most memory of the commands that are not packed: enough for all of a usual transaction.
+/// The most memory of queued commands that are not packed.
 const MAX_QUEUED_BYTES: usize = 2 * MAX_BATCH_BYTES;
 
 /// Whether the command must be queued.
@@ -72,7 +76,7 @@ fn selects(database: u32, command: &Command, arguments: &Arguments) -> bool {
     command.name == "select" && number(&arguments[1]) == Some(database.into())
 }
 
-/// Queues a command, or refuses it.
+/// Queues a command, or refuses it and breaks the queue. Returns the command's reply.
 pub(crate) fn queue(client: &mut Client, command: &Command, arguments: &Arguments) -> Reply {
     let Some(queue) = &mut client.transactions.queue else {
         return Reply::error("ERR EXEC without MULTI");
@@ -89,6 +93,7 @@ pub(crate) fn queue(client: &mut Client, command: &Command, arguments: &Argument
         queue.break_off();
         return error.into();
     }
+    // `steps` counts the written keys, and `payload` the bytes of those keys and their values.
     let exceeds =
         |queue: &Queue, most: QueueLimit| queue.steps > most.keys || queue.payload > most.bytes;
     let usual = QueueLimit { keys: MAX_TXN_OPERATIONS, bytes: MAX_BATCH_BYTES };
@@ -101,6 +106,7 @@ pub(crate) fn queue(client: &mut Client, command: &Command, arguments: &Argument
         }
     }
     queue.push(arguments, queue.is_large() && is_on_data(arguments));
+    // A large transaction has one limit for its data, and one for the rest of its memory.
     if let Some(packed) = &queue.packed {
         let most = QueueLimit { keys: packed.limit.txn_writes(), bytes: packed.limit.txn_bytes() };
         let data = packed.bytes + queue.script_bytes;
@@ -133,7 +139,7 @@ fn refuse(queue: &mut Queue, QueueLimit { keys, bytes }: QueueLimit) -> Reply {
     ))
 }
 
-/// Whether a queued command needs nothing but its words until it runs.
+/// Whether a queued command can be packed: it needs only its arguments until it runs.
 fn is_on_data(arguments: &Arguments) -> bool {
     let run = table::find(&arguments[0]).map(|command| command.run_for(arguments));
     matches!(run, Some(Run::Data(_) | Run::Waiting(_) | Run::Publish(_)))
@@ -164,7 +170,7 @@ fn count(
             let mut large = list.iter().map(TxnOperation::longest).filter(|one| one.is_large());
             large.try_for_each(|longest| limit().check(longest))?;
         }
-        // It depends on what the keys have.
+        // Its writes depend on the values that it will read, so the arguments serve as an estimate.
         Some(Ok(Plan::Optimistic(_))) => {
             queue.steps += 1;
             queue.payload += arguments[1..].iter().map(Bytes::len).sum::<usize>();
@@ -183,7 +189,7 @@ fn count(
     Ok(())
 }
 
-/// Begins a transaction. The commands before it may still be waiting.
+/// Begins a transaction. Returns a plan, so that earlier commands need not finish first.
 pub(crate) fn multi(client: &mut Client) -> Result<Plan, Reply> {
     if client.transactions.is_open() {
         return Err(Reply::error("ERR MULTI calls can not be nested"));

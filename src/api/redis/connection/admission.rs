@@ -1,4 +1,8 @@
-//! What comes before a command: whether the client may run it now, and what it caches of it.
+//! The checks before a command runs: its name and arity, the login, the hash slots, a redirect, and
+//! the memory that it will retain. Inside MULTI, an admitted command is queued.
+//!
+//! This file also records the keys that a command reads, for client-side caching (CLIENT TRACKING).
+//! A *stranger* is an unauthenticated client.
 
 use tokio::time::Instant;
 
@@ -24,8 +28,8 @@ use crate::{
 };
 
 impl Client {
-    /// Finds the command, and checks whether the client may run it now. Inside MULTI most commands
-    /// are queued, which their reply says.
+    /// Finds the command, and checks whether the client may run it now. `Err` has the reply of a
+    /// command that does not run: an error, or `QUEUED` inside MULTI.
     pub(crate) fn admit(&mut self, arguments: &Arguments) -> Result<&'static Command, Reply> {
         let found = self.find(arguments).and_then(|command| {
             self.note_needs(command.run_for(arguments));
@@ -42,7 +46,7 @@ impl Client {
             Err(error) => {
                 count_rejected(&self.node.command_stats, arguments);
                 let refusal = self.transactions.refuse(arguments, error);
-                // The queue is gone, and other transactions may be about to fail for its memory.
+                // The refusal has emptied the queue. Free its memory now, for other transactions.
                 if self.transactions.is_open() {
                     drop(self.settle_reservation());
                 }
@@ -71,8 +75,8 @@ impl Client {
         Ok(command)
     }
 
-    /// Notes whether the client must leave a node that is cut off. A client of Redis Cluster finds
-    /// another node by itself, unless it only listens.
+    /// Marks the connection as one that must end if the node loses its quorum, so that the client
+    /// tries another node. A client of Redis Cluster does that by itself, unless it subscribes.
     fn note_needs(&self, run: Run) {
         let needs_quorum = match run {
             Run::Subscribe(_) => true,
@@ -126,7 +130,7 @@ impl Client {
 
     /// Reserves memory for what a command may make the node keep, before it runs.
     fn reserve_memory(&mut self, command: &Command, arguments: &Arguments) -> Result<(), Error> {
-        /// Of a subscription, a watched key, or a position in the wait queue of a key.
+        /// The overhead of a subscription, a watched key, or a position in the wait queue of a key.
         const ARGUMENT_BYTES: usize = 256;
         /// Commands that keep at most a short name must always run.
         const FEW_BYTES: usize = 1024;
@@ -149,10 +153,11 @@ impl Client {
             | Run::Exec
             | Run::Script(_) => 0,
         };
-        // Without arguments, a command only gives something back. A stranger keeps nothing.
+        // A command without arguments retains nothing, and neither does a stranger.
         if bytes == 0 || arguments.len() == 1 || self.is_stranger() {
             return Ok(());
         }
+        // Libraries often ignore the reply to a setup command, so its failure ends the connection.
         let sets_up = match command.run {
             Run::Subscribe(_) => self.subscriber.is_none(),
             _ => command.has(Flag::BeforeLogin) || command.has(Flag::ManagesClients),

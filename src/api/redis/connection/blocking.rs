@@ -1,4 +1,8 @@
 //! Commands that block: BLPOP and its relatives, and any command during CLIENT PAUSE.
+//!
+//! A blocked client joins the wait queues of its keys, which gives it a *ticket*. It then polls its
+//! keys (a *look*) whenever it is woken, and at least once a second. `execution::blocking` has the
+//! poll itself, and the order in which clients are served.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +28,7 @@ use crate::{
 };
 
 impl Handler<'_> {
-    /// Whether a pause of writes stops a command.
+    /// Whether CLIENT PAUSE WRITE stops the command.
     fn may_write(&self, command: &Command) -> bool {
         let writes = self.client.transactions.writes() && matches!(command.run, Run::Exec);
         writes || command.may_write() || matches!(command.run, Run::Publish(_))
@@ -61,7 +65,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Waits for elements, and replies with them.
+    /// Runs a blocking command, and replies. Popped elements go back if the reply cannot be sent.
     pub(super) async fn wait_for(&mut self, wait: Wait) -> Result<(), End> {
         let PollResult { taken, reply } = self.find(wait).await?;
         let Some(taken) = taken else { return self.answer(reply).await };
@@ -73,7 +77,7 @@ impl Handler<'_> {
         sent
     }
 
-    /// Sends a reply with elements that were taken, or nothing more of it.
+    /// Sends a reply with popped elements. After an error, no further byte of it is sent.
     async fn deliver(&mut self, reply: Reply) -> Result<(), End> {
         if self.wire.has_gone() {
             return Err(End::Left);
@@ -82,14 +86,15 @@ impl Handler<'_> {
             return Err(end);
         }
         self.answer(reply).await?;
-        // The socket must have all of it.
+        // Wait until the socket has taken the whole reply.
         let sent = self.wire.send_all_but(1).await;
         sent.inspect_err(|_| self.wire.forget_replies())
     }
 
-    /// Waits for elements.
+    /// Polls the keys until the command has a result, times out or is unblocked.
     async fn find(&mut self, mut wait: Wait) -> Result<PollResult, End> {
-        /// Notifications of changes may be late, if the node hears from no leader.
+        /// The longest time between two polls. Notifications are late while the node hears no
+        /// leader.
         const LOOK_AGAIN: Duration = Duration::from_secs(1);
         // A client that may not take anything must not wait first.
         let (keyspace, ctx) = (self.client.keyspace(), self.client.ctx());
@@ -103,8 +108,9 @@ impl Handler<'_> {
                 Err(error) => error.into(),
             });
         }
-        // XREAD meets its consistency level once: in the search for `$`, or else in its first look.
-        // The log checks what any other command finds.
+        // Whether the next poll must use the client's consistency level; other polls read locally.
+        // XREAD, which `wants` no element for itself, meets that level once: when it resolves `$`,
+        // or else in its first poll. The log checks the result of every other command.
         let mut needs_level = wait.wants() == 0 && !wait.after().contains(&After::End);
         if let Err(error) = self.client.note_ends_anywhere(&mut wait).await {
             return Ok(error.into());
@@ -114,12 +120,13 @@ impl Handler<'_> {
         }
         let (database, keys) = (self.client.database, &wait.keys);
         let ticket = self.node.wait_queues.join(database, keys, wait.kind(), wait.wants());
+        // A pop that moves no element may follow an uncommitted push into the log.
         if let Aim::Take(take @ Take { to: None, .. }, _) = &wait.aim {
             ticket.allow_early(self.client.role(), take.from);
         }
         let end = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        // Notifications may take a round trip to begin, and a busy worker finds its element without
-        // them. If they fail, the client looks at the state once a second.
+        // Notifications may take a round trip to begin, so a pop starts them only after a poll that
+        // finds nothing. If they fail, the client still polls once a second.
         let notifications = Arc::clone(&self.node.notifications);
         let mut notified = None;
         if wait.wants() == 0 {
@@ -161,7 +168,8 @@ impl Handler<'_> {
             }
             if notified.is_none() {
                 notified = Some(notifications.begin_for(database, keys, TIMEOUT).await);
-                // Only the next look is sure to see a key of the wrong type.
+                // Only a first poll reports a key of the wrong type, and only the next poll is sure
+                // to see one. So the next poll counts as the first.
                 if matches!(wait.aim, Aim::Take(..)) {
                     ticket.renew();
                 }
@@ -170,7 +178,7 @@ impl Handler<'_> {
             let again = Instant::now() + LOOK_AGAIN;
             let is_last = end.is_some_and(|end| end <= again);
             let reads = self.wire.may_read_ahead();
-            // Otherwise, reading tells.
+            // Only a read notices a closed connection by itself.
             if !reads && self.wire.has_gone() {
                 return Err(End::Left);
             }
@@ -179,7 +187,7 @@ impl Handler<'_> {
             let over = self.ended();
             tokio::select! {
                 () = ticket.woken() => {}
-                // Before the client leaves with nothing, it looks at what others have written.
+                // At the timeout, poll once more at the client's consistency level.
                 () = sleep_until(end.map_or(again, |end| end.min(again))) => if is_last {
                     is_last_look = true;
                 },
@@ -202,7 +210,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Takes elements, or reads entries.
+    /// Polls the keys once, and restarts as a long request if necessary. `None` if nothing is
+    /// there.
     async fn take_in_turn(
         &mut self,
         wait: &Wait,

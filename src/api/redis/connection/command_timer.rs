@@ -24,7 +24,7 @@ use crate::{
 /// under load every group is slow.
 const MAX_SLOW_OF_GROUP: usize = 2;
 
-/// An idle client keeps room for so many commands.
+/// The capacity that `unanswered` keeps while the client is idle.
 const KEPT_COMMANDS: usize = 32;
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &'static str> + use<> {
@@ -75,18 +75,23 @@ pub(super) fn count_queued(stats: &CommandStats, queue: &Queue) {
 /// A command that was read. `None` stands for one that is not counted: it was refused or queued.
 type Read = Option<(&'static Command, Vec<Bytes>)>;
 
-/// Finds the command that belongs to each reply of a connection.
+/// Matches the replies of a connection with their commands, and counts each pair.
+///
+/// A command that runs at once replies first, and is added afterwards. A command that joins a group
+/// is added first, and gets its reply later.
 #[derive(Default)]
 pub(crate) struct CommandTimer {
     /// The earlier commands that have no reply yet, in their order.
     unanswered: VecDeque<Read>,
-    /// Set if the present command has its reply: whether that is an error.
+    /// Set if the present command has replied before it was added: whether the reply is an error.
     present_failed: Option<bool>,
     /// When the work began that the next reply waits for.
     started: Option<Instant>,
     /// The duration of the work before the last reply.
     took: Duration,
+    /// How many commands of the present group are in the slow log.
     slow_of_group: usize,
+    /// Consecutive calls with the same name and duration, which are not in the node's counters yet.
     sums: Sums,
     /// The kind of the commands in `sums`, and the duration of each.
     summed: Option<(RequestKind, Duration)>,
@@ -118,7 +123,8 @@ impl CommandTimer {
         }
     }
 
-    /// Takes the present command, once it has run or has joined a group that `waits`.
+    /// Adds the present command after it has run, or has joined a group. `waits` says whether the
+    /// connection has commands that have not run yet.
     pub(crate) fn add(&mut self, client: &Client, read: Read, waits: bool) {
         match self.present_failed.take() {
             None if waits => self.unanswered.push_back(read),
@@ -132,8 +138,8 @@ impl CommandTimer {
     fn count(&mut self, client: &Client, read: Read, failed: bool) {
         let Some((command, arguments)) = read else { return };
         let (node, name) = (&client.node, name_of(command, &arguments));
-        // The names are those of the table, so their addresses tell. Comparing their bytes would
-        // take 3 % of a pipelined GET.
+        // All names come from the command table, so their addresses identify them. Comparing their
+        // bytes would take 3 % of a pipelined GET.
         let is_same = |one: &str, other: &str| std::ptr::eq(one, other);
         if !(is_same(name.0, self.sums.name.0) && is_same(name.1, self.sums.name.1))
             || self.summed.is_none_or(|(_, took)| took != self.took)

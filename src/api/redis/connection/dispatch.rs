@@ -1,4 +1,8 @@
 //! Plans each command, and sends it on its [route](super::route).
+//!
+//! A command that does not run at once waits in one of two queues: `pipeline` collects operations
+//! for the log, and `for_leader` commands for the leader's batch. To *settle* is to execute the
+//! waiting commands and write their replies. `begin` settles before a command that runs alone.
 
 use bytes::Bytes;
 
@@ -36,14 +40,14 @@ use crate::{
     shortcuts::Shortcut,
 };
 
-/// Begins the wait of a command.
+/// Parses the arguments of a blocking command.
 type Waits = fn(&Arguments) -> Result<Wait, Reply>;
 
 impl Handler<'_> {
-    /// Runs a command.
+    /// Admits a command, and queues or runs it.
     ///
-    /// Most commands only join others, and wait for nothing. The futures of the rest are large, and
-    /// would be copied for each of them, so they are boxed.
+    /// Most commands only join the pipeline, and await nothing. The other paths have large futures,
+    /// which are boxed so that these commands do not copy them.
     pub(super) async fn run(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
         self.node.metrics.redis.commands.inc();
         let admitted = self.client.admit(&arguments);
@@ -53,6 +57,7 @@ impl Handler<'_> {
                 self.sample(command, &arguments);
             }
         }
+        // The fast path: a command on data.
         if let Ok(command) = admitted
             && let Run::Data(plan) = command.run_for(&arguments)
             && !self.is_paused(command)
@@ -81,7 +86,8 @@ impl Handler<'_> {
                 self.time(None, arguments);
             }
         }
-        // Its time does not depend on its arguments.
+        // The cost of these commands does not depend on their arguments, so each has a fixed
+        // weight.
         if pacing::is_over(pacing::CLOCK_WEIGHT / 4) {
             self.throttle().await;
         }
@@ -97,7 +103,7 @@ impl Handler<'_> {
             let words = &*words;
             let (keyspace, is_write) = (self.client.keyspace().other(), table::may_write(words));
             let mut keys = table::keys_of(words).unwrap_or_default();
-            // Its destination may be in another keyspace, whose readers are others.
+            // Count only the source of COPY: the destination may be in another keyspace.
             if words[0].eq_ignore_ascii_case(b"copy") {
                 keys.truncate(1);
             }
@@ -107,7 +113,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Runs a command that may have to wait.
+    /// Runs a command outside the fast path of `run`, and waits if it is a blocking command.
     async fn run_other(
         &mut self,
         arguments: Vec<Bytes>,
@@ -117,12 +123,12 @@ impl Handler<'_> {
             self.time(Some(command), arguments);
             return Ok(());
         };
-        // The arguments share memory with other requests, which must not stay too.
+        // Copy the arguments: they share the read buffer, which a long wait must not keep alive.
         let (own, shown) = (copied(&arguments), SlowRequest::shorten(&arguments));
         drop(arguments);
         match wait(&own) {
             Ok(wait) => {
-                // As in Redis, a wait for elements does not count.
+                // As in Redis, the time in which a client is blocked is not counted.
                 if wait.waits {
                     self.timer.flush(&self.client);
                     self.timer.skip();
@@ -141,7 +147,7 @@ impl Handler<'_> {
         self.timer.add(&self.client, command.map(|command| (command, arguments)), waits);
     }
 
-    /// Runs a command, or returns how it begins to wait.
+    /// Queues or runs a command. For a blocking command, returns its parser instead.
     async fn start(
         &mut self,
         arguments: &Arguments,
@@ -151,7 +157,7 @@ impl Handler<'_> {
         self.client.note_reads(Some(command), arguments);
         let mut writes = command.may_write();
         let mut origin = Origin::Command(arguments);
-        // The script that calls a function.
+        // For FCALL: the arguments of the equivalent EVALSHA.
         let mut call = Ok(None);
         let plan = match command.run_for(arguments) {
             Run::Data(plan) => plan(arguments),
@@ -228,7 +234,7 @@ impl Handler<'_> {
                 self.answer(reply).await?;
                 return Ok(None);
             }
-            // It has been resolved.
+            // `run_for` resolves known subcommands, so this one is unknown.
             Run::Subcommand(_) => Err(other_subcommand(command.subcommands, arguments)),
         };
         let origin = call.as_ref().ok().and_then(Option::as_deref).map_or(origin, Origin::Command);
@@ -259,7 +265,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Adds a command to those that run together here or on the leader, or runs it.
+    /// Chooses the route of a planned command, and queues or runs the command accordingly.
     async fn schedule(
         &mut self,
         origin: Origin<'_>,
@@ -300,6 +306,7 @@ impl Handler<'_> {
                 self.for_leader.hold(origin.into_remote(), plan);
                 Ok(())
             }
+            // Operations take this route only if the log route is switched off.
             Route::Solo if kind != Kind::Optimistic && !self.needs_several_slots(&origin) => {
                 drop(plan);
                 self.settle().await?;
@@ -322,7 +329,7 @@ impl Handler<'_> {
 
     /// The route of the present command.
     fn route(&self, kind: Kind, writes: bool, fits_batch: bool) -> Route {
-        // A local read must not fail with the write before it.
+        // On a node without a quorum, a local read must not join a batch: it would fail with it.
         let stays = || !writes && self.client.has_local_reads() && self.node.cluster.is_cut_off();
         let facts = Facts {
             kind,
@@ -342,15 +349,16 @@ impl Handler<'_> {
         choose(facts, Shortcut::is_on)
     }
 
-    /// Whether no single copy has all keys of a command.
+    /// Whether the command's keys are in several hash slots of a keyspace that forbids that in one
+    /// transaction.
     fn needs_several_slots(&self, origin: &Origin<'_>) -> bool {
         let map = self.node.frontend.partition_map(self.client.keyspace());
         map.is_some_and(|map| map.has_slot_rule()) && origin.clone().into_remote().slot().is_err()
     }
 
-    /// Adds the operations of a command to those that run together.
+    /// Checks the permissions for all operations of a command, and adds them to the pipeline.
     pub(super) async fn join(&mut self, operations: Operations, origin: Origin<'_>) {
-        // All rights first: a refused command has no effect.
+        // Check all before any runs, so that a refused command has no effect.
         let (keyspace, ctx) = (self.client.keyspace(), self.client.ctx());
         match self.node.frontend.check(keyspace, &operations.list, ctx).await {
             Ok(()) => self.push(operations, origin),
@@ -358,6 +366,8 @@ impl Handler<'_> {
         }
     }
 
+    /// Adds operations to the pipeline. If the log may refuse them for their size, keeps the
+    /// command, so that it can run solo instead.
     fn push(&mut self, operations: Operations, origin: Origin<'_>) {
         let may_exceed_log = operations.may_exceed_log();
         let searches = may_exceed_log && operations.has_limited_searches();

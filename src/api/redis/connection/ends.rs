@@ -26,8 +26,8 @@ pub(crate) enum End {
     /// The client has sent its last command. It has closed its side, has sent QUIT, or has sent
     /// something after which no command can follow.
     Left,
-    /// Its token is no longer valid, the node stops or is cut off, or another client needs the
-    /// place.
+    /// Its token is no longer valid, the node stops or has lost its quorum, or the node needs the
+    /// connection's capacity for another client.
     Dismissed,
     /// CLIENT KILL.
     Killed,
@@ -41,7 +41,8 @@ impl From<io::Error> for End {
     }
 }
 
-/// Returns once a connection must end while its client waits. A stranger has no `term`.
+/// Returns once the connection must end while its client waits. `term` is the lifetime of the
+/// client's credentials; `None` before it authenticates.
 pub(crate) async fn ended(
     peer: Arc<ClientHandle>,
     term: Option<Arc<CredentialLifetime>>,

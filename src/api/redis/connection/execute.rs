@@ -1,4 +1,9 @@
 //! Executes the commands that `dispatch` has collected, in their order.
+//!
+//! Commands wait in one of two queues. `pipeline` has operations, which run in groups that share a
+//! read or a log entry. `for_leader` has commands for the leader's batch; on a slow network it also
+//! *holds* plain commands, in case such a command follows. To *settle* a queue is to execute its
+//! commands and write their replies. A command that fits neither runs *solo*, on its own snapshot.
 
 use super::{Handler, ends::End, pacing};
 use crate::{
@@ -26,7 +31,7 @@ fn unread() -> Error {
 }
 
 impl Handler<'_> {
-    /// Runs a command without a batch.
+    /// Runs a command without a batch: operations join the pipeline, and a transaction runs solo.
     pub(super) async fn run_plan(
         &mut self,
         plan: Plan,
@@ -50,7 +55,8 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Runs a command on its own copy. Those before it have their replies.
+    /// Runs a transaction on its own snapshot, and replies. All earlier commands have their
+    /// replies.
     async fn run_solo(
         &mut self,
         transaction: &ReadModifyWrite,
@@ -93,7 +99,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The same for a command that has planned operations.
+    /// Runs a command solo although its plan has only operations.
     pub(super) async fn run_plain_solo(&mut self, command: RemoteCommand) -> Result<(), End> {
         match command.to_txn() {
             Ok(transaction) => self.run_solo(&transaction, &Origin::Remote(command), true).await,
@@ -107,6 +113,8 @@ impl Handler<'_> {
         if self.for_leader.is_empty() { Ok(()) } else { Box::pin(self.ask_leader()).await }
     }
 
+    /// Empties `for_leader`. Sends its commands in one *piece* for each shard, and runs those here
+    /// that the leader hands back.
     async fn ask_leader(&mut self) -> Result<(), End> {
         if !self.for_leader.needs_leader() {
             self.join_plain().await;
@@ -125,8 +133,8 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Sends commands to their leaders, and puts the replies in their places. Returns false if the
-    /// first command must run here.
+    /// Sends each piece to its leader, and replaces the commands that have run with their replies.
+    /// Returns false if the first command must run here.
     async fn send_pieces(&mut self, pieces: Vec<LeaderCommands>) -> Result<bool, End> {
         self.client.peer.check()?;
         if self.has_executed {
@@ -142,6 +150,7 @@ impl Handler<'_> {
             true => places.iter().map(|_| Err(unread())).collect(),
             false => self.client.run_batched(pieces, &[]).await,
         };
+        // An error also answers the commands. `needs_text`: the leader does not know a script.
         let first = done.first().and_then(|first| first.as_ref().ok());
         let (has_run, needs_text) =
             first.map_or((true, false), |first| (!first.replies.is_empty(), first.needs_text));
@@ -159,8 +168,8 @@ impl Handler<'_> {
         Ok(needs_text && self.for_leader.add_text(|sha1| scripts.text(sha1)) || has_run)
     }
 
-    /// Runs a command that the leader does not, and the plain ones after it. They may well have the
-    /// same reason, such as large values, and each would cost a round trip to find that out.
+    /// Runs a command that the leader has handed back, and the plain commands after it. The leader
+    /// would probably hand those back too, for example for large values, each after a round trip.
     async fn run_next_here(&mut self) -> Result<(), End> {
         if let Some(CommandOrReply::Command(command, plan)) = self.for_leader.next() {
             self.run_plan(plan, Origin::Remote(command), true).await?;
@@ -192,8 +201,8 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Waits until long work may begin again. What the client has not read of earlier replies would
-    /// take the room for the next one.
+    /// Waits until the request may restart as a long request. First sends the pending replies,
+    /// which would take the memory for the next one.
     pub(super) async fn wait_for_turn(
         &mut self,
         work: &mut WorkBudget,
@@ -204,11 +213,12 @@ impl Handler<'_> {
 
     /// Executes the waiting commands and writes their replies.
     pub(super) async fn settle(&mut self) -> Result<(), End> {
-        // Only one of them has any, but held commands move to the pipeline.
+        // At most one queue has commands. Held commands move to the pipeline, so that comes last.
         self.settle_leader().await?;
         self.settle_pipeline().await
     }
 
+    /// Executes the pipeline group by group, and writes the replies after each group.
     pub(super) async fn settle_pipeline(&mut self) -> Result<(), End> {
         let mut work = self.client.work();
         loop {
@@ -229,6 +239,7 @@ impl Handler<'_> {
             self.has_executed = true;
             self.timer.start();
             if work.must_wait() {
+                // Its earlier outcomes stay in memory, so it must not wait a second time.
                 if self.pipeline.has_large_command() {
                     work.want_most();
                 }
@@ -242,7 +253,7 @@ impl Handler<'_> {
             } else {
                 let (frontend, weight) = (&self.node.frontend, group.size());
                 self.pipeline.execute(group, &mut self.client, frontend, &mut work).await;
-                // Large values divide a command into many groups, and a read may never wait.
+                // Large values divide a command into many groups, and local reads may never yield.
                 if self.pipeline.is_in_command() && pacing::is_over(weight) {
                     self.throttle().await;
                 }

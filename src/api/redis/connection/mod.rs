@@ -61,8 +61,8 @@ use crate::{
 /// Libraries know this error by its exact text, and connect again.
 pub(super) const REFUSAL: &str = "-ERR max number of clients reached\r\n";
 
-/// Serves a client until it leaves, its proof is gone, or the connection must end and its commands
-/// are done.
+/// Serves a client until it leaves, its credentials become invalid, or the connection must end and
+/// its commands are done.
 pub(crate) async fn serve(
     stream: &mut Stream,
     node: Arc<Node>,
@@ -121,7 +121,7 @@ async fn arrived(inbox: Option<&Inbox>) {
     }
 }
 
-/// The bytes of a command's arguments, if they exceed a usual value.
+/// The bytes of a command's arguments if they exceed `MAX_VALUE_BYTES`; otherwise 0.
 fn large_bytes(arguments: &Arguments) -> usize {
     let bytes = arguments.iter().map(Bytes::len).sum();
     if bytes > MAX_VALUE_BYTES { bytes } else { 0 }
@@ -136,14 +136,16 @@ async fn passed(time: Option<Instant>) {
     }
 }
 
+/// The state of one connection. Most submodules add methods to it.
 struct Handler<'a> {
     wire: Wire<'a>,
     client: Client,
     node: Arc<Node>,
     connection: Arc<Connection>,
     parser: Parser,
+    /// Commands that wait to run as operations. To *settle* is to run all waiting commands.
     pipeline: Pipeline,
-    /// Not empty only while `pipeline` is.
+    /// Commands that wait for the leader's batch. Empty unless `pipeline` is empty.
     for_leader: BatchQueue,
     timer: CommandTimer,
     /// Counts the commands.
@@ -167,14 +169,16 @@ impl Drop for Handler<'_> {
 }
 
 impl Handler<'_> {
+    /// The main loop: waits for commands or messages, handles them, and sends the replies.
     async fn serve(&mut self) -> Result<Infallible, End> {
-        // When the client must have gone on with its request.
+        // The deadline for the next bytes of an incomplete request.
         let mut due = None;
-        // The set polls its future only when that is woken. Otherwise each request would take the
-        // locks of three tokens several times.
+        // `FuturesUnordered` polls `ended` only when it is woken. Otherwise each request would lock
+        // its three cancellation tokens several times.
         let mut ended = FuturesUnordered::from_iter([Box::pin(self.ended())]);
         let mut login = self.client.term().cloned();
         while !self.client.is_leaving() {
+            // After a new login, watch the lifetime of the new credentials.
             if login.as_ref().map(Arc::as_ptr) != self.client.term().map(Arc::as_ptr) {
                 login = self.client.term().cloned();
                 ended = FuturesUnordered::from_iter([Box::pin(self.ended())]);
@@ -208,7 +212,7 @@ impl Handler<'_> {
             if has_sent {
                 // Boxed, so that an idle connection does not keep its size.
                 Box::pin(self.run_traced()).await?;
-                // The client's own writes are among them.
+                // Again, for the keys that the client itself has just written.
                 self.invalidate();
             }
             self.wire.send().await?;
@@ -257,7 +261,7 @@ impl Handler<'_> {
         }
         let before = self.commands;
         self.pipeline.take_spare();
-        // The lines of MONITOR were no replies.
+        // The timer has taken the lines of MONITOR for replies. Reset it.
         self.timer.settled(&self.client);
         self.has_executed = false;
         self.has_slow_network = self.node.frontend.has_slow_network();
@@ -267,6 +271,7 @@ impl Handler<'_> {
             if std::mem::replace(&mut arrivals, self.wire.arrivals) != arrivals {
                 self.client.libraries = None;
             }
+            // Give back the extra memory of a finished transaction before the next command.
             if self.must_repay() {
                 self.settle().await?;
                 self.settle_reservation();
@@ -275,6 +280,8 @@ impl Handler<'_> {
             let limit = || self.node.frontend.value_limit();
             match self.parser.next(&mut self.wire.input, self.client.is_stranger(), limit) {
                 Ok(Some(Request::Command(mut arguments))) => {
+                    // A request that has arrived in borrowed memory needs the request budget to
+                    // run.
                     if !self.wire.has_arrived()
                         && let Err(error) = Box::pin(self.wire.admit()).await?
                     {
@@ -321,6 +328,7 @@ impl Handler<'_> {
         self.connection
             .set_reads_locally(self.client.has_local_reads() && self.client.subscriber.is_none());
         self.settle_reservation();
+        // Update the client's line in CLIENT LIST.
         self.client.show(self.client.command);
         if self.commands > before {
             self.wire.release();
@@ -328,6 +336,8 @@ impl Handler<'_> {
         self.reserve().await.map(|()| self.commands - before)
     }
 
+    /// Adjusts the client's memory reservation to what it retains. Ends the connection if that
+    /// fails.
     fn settle_reservation(&mut self) {
         if let Err(error) = self.client.settle_reservation() {
             self.dismiss(error.into());
@@ -352,17 +362,20 @@ impl Handler<'_> {
         (arguments.len() + queued) * ITEM_BYTES + large_bytes(arguments)
     }
 
+    /// The MULTI queue, if the command has no arguments and so is probably EXEC.
     fn queue_before(&self, arguments: &Arguments) -> Option<&Queue> {
         self.client.transactions.queue.as_ref().filter(|_| arguments.len() == 1)
     }
 
-    /// Runs a command with thousands of arguments, or a large one. The leader would not take it.
+    /// Runs a command with thousands of arguments or many bytes: alone, with a longer timeout, and
+    /// never in the leader's batch.
     async fn run_large(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
         self.settle().await?;
         let _turn = match self.wait_for_keys(&arguments).await {
             Ok(turn) => turn,
             Err(error) => return self.skip(error.into()).await,
         };
+        // The timeout grows with a large transaction, or with the key-value pairs of a large write.
         let packed = self.queue_before(&arguments).filter(|queue| queue.is_large());
         let own = arguments.len() / 2;
         let own = if own > MAX_TXN_OPERATIONS && table::may_write(&arguments) { own } else { 0 };
@@ -384,7 +397,7 @@ impl Handler<'_> {
         async move { pool.throttle().await }.boxed()
     }
 
-    /// Ends a connection for which the port has no place.
+    /// Ends a connection that exceeds the connection limit.
     fn refuse(&mut self) {
         self.node.metrics.refused_at(Limit::Connections);
         self.dismiss(Reply::Error(REFUSAL[1..].trim_end().into()));
@@ -399,7 +412,7 @@ impl Handler<'_> {
         self.client.leave();
     }
 
-    /// Whether the client must go on with a request.
+    /// Whether a part of a request has arrived.
     fn is_in_request(&self) -> bool {
         self.parser.is_in_request() || !self.wire.input.is_empty()
     }
@@ -420,7 +433,7 @@ impl Handler<'_> {
         if may_hold {
             return Ok(());
         }
-        // Both may share the buffer of an earlier request.
+        // Copy the partial request and the input, which may keep an earlier request's buffer alive.
         self.parser.detach();
         self.wire.input = self.wire.input[..].into();
         let ended = self.ended();

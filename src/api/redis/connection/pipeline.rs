@@ -1,8 +1,12 @@
-//! Commands on data that were read and are not answered yet.
+//! The pipeline of a connection: commands on data that were read and are not answered yet.
 //!
 //! Neighbouring reads become one query, and neighbouring writes one log entry. A group starts only
 //! after the one before is done, so the commands of a client take effect in their order. All
 //! reads of a command are one request, an [`AtomicRead`], so they see one state.
+//!
+//! Each command becomes *requests* for the service. A *group* of requests runs together, and each
+//! request yields one *outcome*. Once a command has all its outcomes, its `Answer` makes the reply.
+//! A command that the log refuses for its size is *handed on*: it runs solo instead.
 
 use std::{cell::Cell, collections::VecDeque, iter::repeat_n};
 
@@ -33,9 +37,9 @@ threshold! {
     /// The most commands that wait at once.
     const MAX_COMMANDS = 1024, at least 8;
 }
-/// The same while the node's memory is short.
+/// The most commands that wait while the node's memory is short.
 const FEW_COMMANDS: usize = 32;
-/// An empty pipeline keeps room for so many operations.
+/// The capacity that the queues of an empty pipeline keep.
 const KEPT_REQUESTS: usize = 32;
 threshold! {
     /// The most bytes of values that one group of reads returns. A single command always fits.
@@ -50,13 +54,13 @@ thread_local! {
 #[derive(Default)]
 pub(crate) struct Pipeline {
     commands: VecDeque<UnansweredCommand>,
-    /// Their operations that have not begun.
+    /// The requests of `commands` that are in no group yet.
     requests: VecDeque<Request>,
     /// The outcomes of the first command so far, and perhaps of those after it.
     outcomes: VecDeque<Completed>,
     /// The bytes of values in `outcomes`.
     bytes: usize,
-    /// What was left of the last group.
+    /// The parts of the last group that the service has postponed. They run next.
     deferred: VecDeque<RequestBatch>,
 }
 
@@ -66,18 +70,19 @@ struct UnansweredCommand {
     /// How many outcomes the answer takes.
     outcomes: usize,
     answer: Answer,
-    /// The command itself, if it runs on a copy once it exceeds a limit of the log.
+    /// Set if the command runs solo when the log refuses it for a limit.
     again: Option<Box<Again>>,
 }
 
+/// What a command needs to run solo.
 struct Again {
     command: RemoteCommand,
-    /// Whether the limits of list searches may refuse it. A copy would only take longer to fail.
+    /// Whether the limit on list searches may refuse it. A solo run would only take longer to fail.
     searches: bool,
 }
 
 impl Pipeline {
-    /// Saves the allocations of a pipeline that is empty.
+    /// Takes the thread's spare pipeline if this one is empty, to save allocations.
     pub(crate) fn take_spare(&mut self) {
         if self.holds_nothing() {
             *self = SPARE.take();
@@ -91,7 +96,7 @@ impl Pipeline {
         }
     }
 
-    /// All fields are here, so that no connection gets anything of another one.
+    /// Checks every field, so that the spare pipeline passes no data to another connection.
     fn holds_nothing(&self) -> bool {
         let Self { commands, requests, outcomes, bytes, deferred } = self;
         commands.len() + requests.len() + outcomes.len() + deferred.len() + bytes == 0
@@ -118,11 +123,13 @@ impl Pipeline {
         let frontend = &client.node.frontend;
         let (keyspace, consistency) = (client.keyspace(), client.consistency());
         let key = operations.list.first().and_then(|first| first.keys().next());
+        // Absolute expiry times count by the date, which may be ahead of the replicated clock.
         let ahead_ms = frontend.date_ahead_ms_of(keyspace, key.map_or(&[], |key| key));
         let operations = operations.by_date(ahead_ms).for_level(|| frontend.feature_level());
         let Operations { mut list, transaction, part, mut answer } = operations;
         let has_slot_rule =
             || frontend.partition_map(keyspace).is_some_and(|map| map.has_slot_rule());
+        // Set if the command is split by hash slot: whether one slot may fail without the others.
         let mut are_independent = None;
         match transaction {
             Some(Transaction { independent, splits: true, .. }) if has_slot_rule() => {
@@ -144,6 +151,7 @@ impl Pipeline {
         let requests = list.len();
         let writes = || list.iter().any(|one| matches!(one, TxnOperation::Write(_)));
         if are_independent.is_some() || requests > 1 && writes() {
+            // The writes are not atomic, so an error must not claim that nothing was written.
             answer = in_steps(are_independent.unwrap_or(true), answer);
         }
         let request = |one| Request::new(keyspace.clone(), one, part, consistency);
@@ -177,15 +185,15 @@ impl Pipeline {
         });
     }
 
-    /// Lets the last command run on a copy if the log refuses it because of a limit.
+    /// Lets the last command run solo if the log refuses it because of a limit.
     pub(crate) fn allow_hand_on(&mut self, command: RemoteCommand, searches: bool) {
         if let Some(last) = self.commands.back_mut().filter(|last| last.outcomes == 1) {
             last.again = Some(Box::new(Again { command, searches }));
         }
     }
 
-    /// Takes the first command if it must run on a copy. The log has applied nothing of it, and no
-    /// later command on its keys.
+    /// Takes the first command if it must run solo. The log has applied nothing of it, and no later
+    /// command on its keys.
     pub(crate) fn next_handed_on(&mut self, client: &Client) -> Option<RemoteCommand> {
         let searches = self.commands.front()?.again.as_ref()?.searches;
         let is_limit = match self.outcomes.front()?.outcome {
@@ -218,7 +226,7 @@ impl Pipeline {
         self.commands.front().is_some_and(|first| first.outcomes <= self.outcomes.len())
     }
 
-    /// Whether the next group belongs to a command that keeps the outcomes of several.
+    /// Whether any waiting command has several requests, and so keeps outcomes between groups.
     pub(crate) fn has_large_command(&self) -> bool {
         self.commands.iter().any(|command| command.outcomes > 1)
     }
@@ -228,7 +236,7 @@ impl Pipeline {
         self.bytes
     }
 
-    /// The reply to the first command if it is done, and the bytes that it was made of.
+    /// The reply to the first command if it is done, and the cost of building it, as bytes to copy.
     pub(crate) fn next_reply(&mut self) -> Option<(Reply, usize)> {
         if !self.has_reply() {
             return None;
@@ -273,6 +281,7 @@ impl Pipeline {
                 }
                 if is_write {
                     client.wrote(done.revision);
+                    // For CLIENT TRACKING: each written key, with the revision of its write.
                     let mut written = written
                         .into_iter()
                         .map(|(place, key)| {
@@ -374,7 +383,8 @@ impl Pipeline {
     }
 }
 
-/// How many keys a request has read; 0 for a write. With writes, reads of elements count as such.
+/// How many keys a request has read; 0 for a write or an error. In a group with writes, a read of
+/// elements counts as a write.
 fn keys_read(done: &Completed, is_with_writes: bool) -> usize {
     let is_read = |outcome: &Outcome| match outcome {
         Outcome::Got(_) => true,
@@ -387,8 +397,8 @@ fn keys_read(done: &Completed, is_with_writes: bool) -> usize {
     }
 }
 
-/// The answer of a command whose operations are one transaction. If the conditions did not hold, it
-/// is no array.
+/// Unpacks the single outcome of a transaction for `answer`. If the conditions of WATCH have
+/// failed, the reply is a null array.
 fn of_transaction(answer: Answer) -> Answer {
     Box::new(|outcomes| {
         let (CommitOutcome { succeeded, results }, ttl_clock) = next_typed(outcomes)?;

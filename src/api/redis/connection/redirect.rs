@@ -32,6 +32,8 @@ impl Client {
         let (Port::Cluster { reads_here }, Some(topology)) = (self.port, topology) else {
             return Ok(());
         };
+        // Only with a spread keyspace can the owner be another shard. `own_leader` is `None` if
+        // this node leads, or knows no live leader.
         let router = cluster.router().filter(|router| router.has_spread_keyspaces());
         let own_leader = topology.leader_elsewhere(&**cluster);
         if router.is_none() && own_leader.is_none() && !cluster.is_cut_off() {
@@ -62,6 +64,7 @@ impl Client {
     fn is_down(&self, command: &Command) -> bool {
         let Node { cluster, consistency, .. } = &*self.node;
         let name = self.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
+        // A numbered database that was never used is not listed, but belongs to shard 0.
         let is_unused_here = || {
             let first = cluster.router().filter(|router| router.number() == 0);
             first.is_some_and(|router| router.implicit_databases().contains(&self.database))

@@ -1,4 +1,7 @@
-//! Writes replies, within the memory that the node grants to unread ones.
+//! Writes replies, Pub/Sub messages and invalidations to a connection's output.
+//!
+//! Unread replies count against the node's response budget. A large reply therefore needs a
+//! *permit*: the one that its request already holds, or else a new one, for which it waits.
 
 use super::{
     Handler,
@@ -23,7 +26,8 @@ const MESSAGE_MARGIN: u64 = 64 << 20;
 impl Handler<'_> {
     /// Writes the replies to the commands of the pipeline that are done.
     pub(super) async fn write_replies(&mut self, work: &mut WorkBudget) -> Result<(), End> {
-        // Plain values share the memory of the state, and count once they are written.
+        // Only a request with a permit has copied values. Other values share the state's memory,
+        // and count once they are written.
         let copied = if work.covers(0) { work.bytes() } else { 0 };
         loop {
             if let Some(command) = self.pipeline.next_handed_on(&self.client) {
@@ -53,14 +57,14 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Takes the permit of some work for the next reply. A permit that is too small goes back,
+    /// Moves the permit of `work` to the next reply. A permit that is too small is released,
     /// because nobody may hold memory while waiting for more.
     pub(super) fn take_permit(&mut self, work: &mut WorkBudget, reply: &Reply) {
         let is_enough = work.covers(0) && work.covers(reply.value_bytes());
         self.permit = work.take_permit().filter(|_| is_enough);
     }
 
-    /// As [`Self::reply`], once the node has room for it.
+    /// As [`Self::reply`], but first waits for the response budget, unless the reply has a permit.
     pub(super) async fn answer(&mut self, reply: Reply) -> Result<(), End> {
         let (bytes, permit) = (reply.value_bytes(), self.permit.take());
         if permit.is_none() {
@@ -83,6 +87,7 @@ impl Handler<'_> {
         Ok(())
     }
 
+    /// Encodes a reply into the output and counts it. Neither waits nor sends.
     pub(super) fn reply(&mut self, reply: Reply) {
         let is_error = reply.is_error();
         match &reply {
@@ -97,6 +102,8 @@ impl Handler<'_> {
                 return;
             }
         }
+        // A client that does not read may get the same error many times. Repeats share their
+        // memory.
         if is_error && self.wire.output.len() >= FEW_BYTES {
             self.wire.output.write_often(self.client.version, reply);
         } else {
@@ -104,7 +111,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Sends the replies if there are many.
+    /// Sends the pending replies if they have reached `FEW_BYTES`, or less while memory is
+    /// short.
     pub(super) async fn send_many(&mut self) -> Result<(), End> {
         match self.wire.output.len() {
             FEW_BYTES.. => self.wire.send().await,
@@ -113,8 +121,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether messages may leave. While many replies wait, messages wait elsewhere, with their own
-    /// limits.
+    /// Whether the output accepts Pub/Sub messages and invalidations. Otherwise they stay in their
+    /// own queues, which have their own limits.
     pub(super) fn takes_messages(&self) -> bool {
         self.wire.output.len() < FEW_BYTES
     }

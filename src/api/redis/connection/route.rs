@@ -14,15 +14,16 @@ use crate::{
     state::{MAX_TXN_ANSWER_BYTES, TxnOperation},
 };
 
+/// How a command runs. A *copy* is a copy-on-write snapshot of the keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
     /// As operations, which share a read or a log entry with their neighbours.
     Log,
-    /// The same, unless a command for a batch follows in its pipeline.
+    /// Like `Log`, but held back: it joins a batch if a later command of its pipeline needs one.
     Held,
     /// On the leader's copy, together with the transactions of other clients.
     Batch,
-    /// The same for FCALL, without a read of the libraries.
+    /// Like `Batch`, for FCALL with the node's cached function libraries, which saves a read.
     CachedCall,
     /// On its own copy.
     Solo,
@@ -35,11 +36,11 @@ pub(super) enum Kind {
     Empty,
     /// Operations.
     Plain,
-    /// Operations in a transaction, which may return all that a log entry has room for.
+    /// Operations in a transaction. `returns_much`: its results may fill the limit of a log entry.
     Transaction { returns_much: bool },
     /// A copy, because it reads before it writes.
     Optimistic,
-    /// The same, and its function's library first.
+    /// FCALL: a copy, and before that its function's library.
     Call,
 }
 
@@ -64,7 +65,7 @@ pub(super) struct Facts {
     pub(super) fits_batch: bool,
     /// Whether earlier commands of the client have not run yet.
     pub(super) has_earlier: bool,
-    /// Whether those go to a batch, and this one may join them.
+    /// Whether those earlier commands go to a batch, and this command may join them.
     pub(super) follows_batch: bool,
     /// Whether later commands have arrived.
     pub(super) has_later: bool,
@@ -72,6 +73,7 @@ pub(super) struct Facts {
     pub(super) may_hold: bool,
 }
 
+/// `is_on` tells which routes `--routes-off` has left on.
 pub(super) fn choose(facts: Facts, is_on: impl Fn(Shortcut) -> bool) -> Route {
     let Facts { kind, writes, fits_batch, has_earlier, follows_batch, has_later, may_hold } = facts;
     let may_batch = fits_batch && is_on(Shortcut::Batch);

@@ -1,4 +1,8 @@
-//! Commands whose writes are not one step: MSET in a spread keyspace, or DEL of many keys.
+//! Commands whose writes are not atomic, but take several *steps*: MSET in a spread keyspace, or
+//! DEL of many keys.
+//!
+//! `by_slot` splits such a command by hash slot, and `in_steps` reports a partial failure. Both
+//! wrap the command's `Answer`, the closure that turns outcomes into its reply.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +16,8 @@ use crate::{
     state::{Operation, Outcome, Txn, TxnOperation, slot},
 };
 
-/// Makes a transaction of the operations of each slot. The answer gets its outcomes as before.
+/// Groups the operations into one transaction for each hash slot. `answer` still gets one outcome
+/// for each operation, in the original order. Unless `independent`, any error fails the command.
 pub(super) fn by_slot(
     list: Vec<TxnOperation>,
     independent: bool,
@@ -58,8 +63,9 @@ pub(super) fn accepted(outcome: Outcome) -> Result<Outcome, Error> {
     }
 }
 
-/// Once a step may have been applied, no error may say that the command had no effect. If the steps
-/// are `independent`, the answer has a place for the errors of a step, but not for an outage.
+/// Once a step may have been applied, reports an unknown outcome in place of an error that claims
+/// that the command had no effect. If the steps are `independent`, `answer` gets the errors of
+/// single steps, but a transient or aborting error still fails the whole command.
 pub(super) fn in_steps(independent: bool, answer: Answer) -> Answer {
     Box::new(move |outcomes| {
         let all: Vec<_> = outcomes.collect();

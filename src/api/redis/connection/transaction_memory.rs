@@ -37,7 +37,7 @@ impl Handler<'_> {
             || !table::find(&arguments[0]).is_some_and(|one| takes(&self.client.transactions, one))
     }
 
-    /// Waits for that memory. A refused EXEC ends its transaction.
+    /// Waits for the memory of a command after MULTI. A refused EXEC ends its transaction.
     pub(super) async fn admit_in_transaction(
         &mut self,
         arguments: &mut Vec<Bytes>,
@@ -67,15 +67,15 @@ impl Handler<'_> {
         may
     }
 
-    /// Waits until the transaction may grow by so many bytes.
+    /// Waits until the transaction's queue may grow by `bytes`.
     pub(super) async fn wait_to_queue(&mut self, bytes: usize) -> Result<error::Result<()>, End> {
         self.wire.release();
         let _queue = self.wire.charge_receive_queue(bytes.max(FEW_BYTES));
         Ok(self.wire.send_during(self.client.reserve_next(bytes)).await?)
     }
 
-    /// Waits for the memory of the keys of a large command or EXEC. A refused EXEC ends its
-    /// transaction.
+    /// Waits for the memory to plan the keys of a large command or EXEC. The largest commands run
+    /// one at a time, and get a guard for their *turn*. A refused EXEC ends its transaction.
     pub(super) async fn wait_for_keys(
         &mut self,
         arguments: &Arguments,
@@ -83,7 +83,7 @@ impl Handler<'_> {
         let command = table::find(&arguments[0]).filter(|one| one.check(arguments).is_ok());
         let queue = self.client.transactions.queue.as_ref();
         let keys = match queue.filter(|queue| is_exec(arguments) && !queue.is_broken) {
-            // With more, it runs on a copy, and plans one command at a time.
+            // With more keys, EXEC runs on a snapshot, and plans one command at a time.
             Some(queue) => queue.keys.min(self.node.frontend.value_limit().elements()),
             None => command.map_or(0, |command| command.keys.count(arguments)),
         };
@@ -96,11 +96,13 @@ impl Handler<'_> {
         turn.map(|turn| turn.filter(|_| !may_block))
     }
 
-    /// Whether the client still has the overdraft of a transaction that has ended.
+    /// Whether the client still holds the memory beyond its limit (the overdraft) of a transaction
+    /// that has ended.
     pub(super) fn must_repay(&self) -> bool {
         self.client.reservation.kept.overdraws() && !self.client.transactions.is_queueing()
     }
 
+    /// What EXEC needs of the request budget; 0 if the transaction only reads.
     fn bytes_to_write(&self) -> usize {
         let queue = self.client.transactions.queue.as_ref();
         queue.filter(|queue| queue.writes).map_or(0, |queue| {

@@ -4,6 +4,12 @@
 //! Many clients send a whole pipeline before they read a reply. If the node stopped reading while
 //! replies are pending, both sides would wait for ever. So the node reads on while it writes.
 //!
+//! # Terms
+//! * The *request budget* and the *response budget* are the node's memory for large requests and
+//!   for unread replies. A *loan* is free memory that a connection borrows in addition.
+//! * A `ClientsTurn` marks that the node waits for the client to read or to send. Under memory
+//!   pressure, the node may close a connection that stalls in its turn.
+//!
 //! # Invariants
 //! * The node executes commands while few bytes of replies are pending, or while replies are
 //!   smaller than their commands. Otherwise it only reads commands ahead.
@@ -52,16 +58,17 @@ use crate::{
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes that are read ahead from a client that waits for elements.
 const MAX_READ_AHEAD: usize = 256 * 1024;
-/// A client that waits keeps no buffer with more room than this.
+/// The largest input buffer that an idle or blocked client keeps.
 pub(crate) const IDLE_BYTES: usize = 8 * 1024;
-/// The same for its replies.
+/// The largest output buffer that such a client keeps.
 const IDLE_OUTPUT_BYTES: usize = 256;
 
 /// What a quiet connection reads at once. An idle one has no buffer.
 const LEAST_READ_BYTES: usize = 4 * 1024;
 /// What a busy one reads at once.
 const MOST_READ_BYTES: usize = 64 * 1024;
-/// A client sends in bulk if so many reads in a row have a good part of the smallest window.
+/// After this many reads in a row of at least `WINDOW_BYTES`, the client sends in bulk, and the
+/// socket's receive queue is widened.
 const BULK_READS: u8 = 8;
 const WINDOW_BYTES: usize = 1024;
 /// The node executes commands while fewer bytes of replies are pending.
@@ -72,6 +79,7 @@ thread_local! {
     static SPARE: Cell<BytesMut> = Cell::default();
 }
 
+/// A client's socket with its buffers, and the memory that they hold of the node's budgets.
 pub(crate) struct Wire<'a> {
     stream: &'a mut Stream,
     node: Arc<Node>,
@@ -102,13 +110,13 @@ pub(crate) struct Wire<'a> {
     budget: Option<ResponsePermit>,
     /// Set while the client leaves replies unread.
     unread: Option<ClientsTurn>,
-    /// For a large request, until it has run.
+    /// The part of the request budget that a large request holds until it has run.
     request: Option<RequestMemory>,
-    /// In its place while the request arrives, if memory is free.
+    /// Replaces `request` while the request arrives, if the node has free memory.
     request_loan: Option<Loan>,
     /// Set while the client must finish a request. Boxed, to keep an idle connection small.
     unfinished: Option<Box<ClientsTurn>>,
-    /// For a large buffer to read many commands at once.
+    /// The part of the request budget for a large input buffer, which takes many commands at once.
     many: Option<RequestMemory>,
     /// Whether neither side reads: the client leaves its replies, and the node has no room to read
     /// ahead. The client may wait until the node reads.
@@ -188,8 +196,8 @@ impl<'a> Wire<'a> {
         Ok(read > 0)
     }
 
-    /// Makes room for the next bytes: the rest of an argument, or as many as the client usually
-    /// sends at once, if the node has that much memory.
+    /// Grows `input` for the next read: by the `rest` of an argument, or by as much as the client
+    /// usually sends at once, if the node has that much memory.
     fn prepare(&mut self, rest: usize) {
         // More room would copy the large argument that is nearly complete.
         if rest > 0 && self.input.len() >= MOST_READ_BYTES {
@@ -210,8 +218,8 @@ impl<'a> Wire<'a> {
         self.input.reserve(rest.max(if may_read_usual { usual } else { IDLE_BYTES }));
     }
 
-    /// Gives back buffers that are large for a client that waits. The next argument needs `rest`
-    /// more bytes.
+    /// Frees large buffers while the client sends nothing. The next argument needs `rest` more
+    /// bytes.
     fn shrink(&mut self, rest: usize) {
         self.many = None;
         if rest < IDLE_BYTES && (self.input.is_empty() || self.input.try_reclaim(rest + IDLE_BYTES))
@@ -229,8 +237,8 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Gives back the memory of a command that begins to wait. What the client has sent after it
-    /// stays, and counts.
+    /// Releases the memory of a command that blocks. Input after that command stays, and counts
+    /// against the request budget.
     pub(crate) fn rest(&mut self) -> error::Result<()> {
         self.input = BytesMut::from(&self.input[..]);
         self.shrink(0);
@@ -245,8 +253,8 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Whether the node may read ahead from a client that waits. With much, the client gives way
-    /// when others need the memory.
+    /// Reserves memory for one more read from a blocked client, and returns whether that succeeded.
+    /// A client that holds some of the request budget may be closed when others need the memory.
     pub(crate) fn may_read_ahead(&mut self) -> bool {
         let Self { node, connection, request, unfinished, .. } = self;
         let bytes = self.input.len() + LEAST_READ_BYTES;
@@ -287,7 +295,7 @@ impl<'a> Wire<'a> {
         may
     }
 
-    /// Notes an incomplete request of so many bytes that needs no memory of the request budget.
+    /// Notes an incomplete request of `bytes` that needs nothing of the request budget.
     pub(crate) fn expect_rest(&mut self, bytes: usize) {
         let turn = self.unfinished.take();
         self.release();
@@ -328,7 +336,8 @@ impl<'a> Wire<'a> {
         Ok(held.map(|()| self.unfinished = Some(self.connection.wait_for_request().into())))
     }
 
-    /// Counts the socket's queue, which fills with up to so many bytes while the node waits.
+    /// Counts the socket's receive queue as memory: it fills with up to `bytes` while the node
+    /// waits.
     pub(crate) fn charge_receive_queue(&self, bytes: usize) -> Option<SocketCharge> {
         let queue = SockRef::from(socket(self.stream)).recv_buffer_size().unwrap_or(0);
         SocketCharge::new(queue.min(bytes) as u64)
@@ -357,8 +366,7 @@ impl<'a> Wire<'a> {
         .await
     }
 
-    /// Waits until the node has room for a reply of this many bytes. Meanwhile the client may read
-    /// earlier ones.
+    /// Waits until the response budget has `bytes` for a reply. Sends earlier replies meanwhile.
     pub(crate) async fn make_room(&mut self, bytes: usize) -> Result<(), End> {
         if !ResponsePermit::is_needed(bytes) {
             return Ok(());
@@ -408,14 +416,18 @@ impl<'a> Wire<'a> {
         Box::pin(self.wait_for_reader(most)).await
     }
 
+    /// The slow path of `send_all_but`: the socket is full. Sends and reads ahead in turn.
     async fn wait_for_reader(&mut self, most: usize) -> Result<(), End> {
         let (peer, connection) = (Arc::clone(&self.peer), Arc::clone(&self.connection));
+        // Neither returns. `give_way` closes this connection if the node runs out of memory, and
+        // `make_room` closes stalled connections while this one lacks the response budget.
         let mut give_way = pin!(connection.give_way());
         let mut make_room = pin!(connection.make_room(Shortage::Replies));
         loop {
             self.output.shrink(IDLE_BYTES);
             let (has_budget, is_full) = (self.take_budget(), self.is_full());
-            // Without any budget, the client may be blocked in its write: it waits for the node.
+            // A client that gets no memory at all may be blocked in its write, and so waits for the
+            // node. It must not count as stalled.
             let is_its_turn = has_budget
                 || self.request.as_ref().is_some_and(RequestMemory::is_large)
                 || RequestBudget::is_needed(Loan::bytes_of(&self.request_loan))
@@ -426,6 +438,7 @@ impl<'a> Wire<'a> {
             }
             self.unread =
                 is_its_turn.then(|| self.unread.take().unwrap_or_else(|| connection.wait()));
+            // If the replies are smaller than their commands, executing more commands frees memory.
             let saves_memory =
                 most == FEW_BYTES && !is_full && self.buffered_bytes() < self.received;
             if has_budget && (self.output.len() < most || saves_memory || is_full && self.is_stuck)
@@ -466,13 +479,13 @@ impl<'a> Wire<'a> {
         self.output = Output::default();
     }
 
-    /// Keeps the room for a large reply until it is sent.
+    /// Holds the permit of a large reply until the reply is sent.
     pub(crate) fn keep_room(&mut self, room: Option<ResponsePermit>) {
         if room.is_none() {
             return;
         }
         ResponseBudget::merge(&mut self.budget, room);
-        // Making the reply took more than the reply does.
+        // Shrink the permit: building the reply took more memory than the reply does.
         self.take_budget();
     }
 
@@ -488,7 +501,7 @@ impl<'a> Wire<'a> {
         ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
     }
 
-    /// Whether so many replies are pending that commands must be refused.
+    /// Whether the pending replies have reached their limit, so that commands must be refused.
     pub(crate) fn is_over(&self) -> bool {
         self.output.len() >= self.limit() - self.borrowed_bytes().min(self.ahead_bytes)
     }
@@ -583,6 +596,7 @@ impl<'a> Wire<'a> {
         Poll::Ready(Ok(()))
     }
 
+    /// Records that `read` bytes have arrived; 0 is the end of the stream.
     fn has_read(&mut self, read: usize) {
         self.arrivals += 1;
         self.received = self.received.saturating_add(read);

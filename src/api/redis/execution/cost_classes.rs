@@ -1,4 +1,5 @@
-//! The [`CostClass`] of a command or a transaction.
+//! Computes the [`CostClass`] of a command or a transaction: a hash of the role, the command names
+//! and the scripts. The node predicts by this class whether a request will be expensive.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -27,6 +28,7 @@ impl CostClass {
         })
     }
 
+    /// Adds a command's name to the hash, and for a script also its text, SHA-1 or function name.
     fn and(self, words: &[Bytes]) -> Self {
         let is_script = source(words).is_some();
         let named = words.iter().take(1 + usize::from(is_script));

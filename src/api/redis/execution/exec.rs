@@ -3,6 +3,10 @@
 //! As in Redis, a command's own error does not undo the others. Any other error
 //! [aborts](crate::error::Error::aborts) the transaction. If a command must read before it writes,
 //! all commands first run on a copy of the keyspace ([`Plan::Optimistic`]).
+//!
+//! Each queued command becomes a *step*. A large transaction stores its commands on data *packed*,
+//! and a run of those is one step. `plan` builds the steps twice: for this node, and as a
+//! `RemoteCommand` in case another node runs the transaction.
 
 use std::sync::Arc;
 
@@ -61,7 +65,8 @@ pub(crate) fn needs_earlier_replies(transactions: &Transactions) -> bool {
     transactions.is_watching() || !queue.is_some_and(is_plain)
 }
 
-/// Plans the commands since MULTI as one, and sets what the plan is made of.
+/// Ends the client's transaction, and plans its commands as one. Sets `origin` to the form in which
+/// another node can run them.
 pub(crate) fn plan(
     client: &mut Client,
     prepared: Result<Prepared, Reply>,
@@ -82,6 +87,7 @@ pub(crate) fn plan(
         let run = table::find(&arguments[0]).map(|command| command.run_for(arguments));
         matches!(run, Some(Run::Client(_) | Run::Cluster(_)))
     };
+    // Commands such as INFO run right here, so many of them leave the connection's thread.
     let many = commands.len() > FEW_COMMANDS;
     let weight = if many { commands.iter().filter(uses_no_data).count() * REPLY_WEIGHT } else { 0 };
     let steps = offload(weight, || steps_of(client, commands.clone(), prepared?))?;
@@ -92,7 +98,8 @@ pub(crate) fn plan(
         }
     });
     let (mut remote, mut steps): (Vec<_>, _) = (remote.collect(), steps);
-    // Operations take their memory outside the budget, so they are no more than one command has.
+    // Operations take memory outside the request's budget. So a large transaction runs on a copy if
+    // it has more arguments than one command may have, or if apply is not metered yet.
     let wants_copy = packed.as_ref().is_some_and(|packed| {
         arguments > packed.limit.elements()
             || !client.node.frontend.all_have_level(client.keyspace(), METERED_LEVEL)
@@ -105,13 +112,13 @@ pub(crate) fn plan(
         steps = interleave(steps, &runs, PreparedCommand::Packed);
     }
     let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
-    // No copy has several slots.
+    // A copy covers only one hash slot, so a transaction that is split by slot needs operations.
     let wants_copy = wants_copy
         && !(count <= MAX_TXN_OPERATIONS && client.splits_multi() && remote.slot().is_err());
     let joined = (!wants_copy).then(|| Joined::of(&steps)).flatten();
     let splits = client.check_transaction(&remote, joined.is_some())?;
     *origin = Origin::Remote(remote);
-    // More reads need the budget of a copy.
+    // With more reads, the transaction runs on a copy, where its budget limits it.
     let has_few_reads = |joined: &Joined| match joined.writes() || !watched.is_empty() {
         true => joined.reads <= MAX_TXN_OPERATIONS,
         false => joined.reads <= MAX_QUERY_KEYS,
@@ -141,8 +148,8 @@ fn interleave<T>(steps: Vec<T>, runs: &[SharedRun], packed: fn(Arc<[Bytes]>) -> 
     all
 }
 
-/// Commands that use no data run here, outside the budget, because they cannot begin again. So
-/// their replies have a limit of their own.
+/// Makes a step of each command. Commands that use no data run here, outside the request's budget,
+/// because they cannot be restarted. So their replies have a limit of their own.
 fn steps_of(
     client: &mut Client,
     commands: Vec<Vec<Bytes>>,
@@ -167,11 +174,12 @@ fn steps_of(
     Ok(steps)
 }
 
-/// See [`steps_of`].
+/// The most bytes by which the replies of commands that use no data may exceed those commands.
 const MAX_REPLIED_BYTES: usize = 2 * 1024 * 1024;
 
-/// What such a reply may cost, as bytes that could be copied meanwhile. A few need no thread.
+/// The cost of one command that uses no data, as bytes to copy.
 const REPLY_WEIGHT: usize = 128 * 1024;
+/// Up to this many commands, a transaction is prepared on the connection's thread.
 const FEW_COMMANDS: usize = 8;
 
 /// A queued command, as far as it can run before the transaction.
@@ -279,13 +287,16 @@ impl Joined {
     }
 }
 
+/// Plans the transaction as operations, which need no copy. With `splits`, each hash slot is a
+/// transaction of its own.
 fn as_operations(watched: Vec<Compare>, joined: Joined, splits: bool) -> Plan {
     let (writes, Joined { mut list, answers, part, .. }) = (joined.writes(), joined);
     if list.is_empty() {
         // The conditions count even without commands, and a transaction needs an operation.
         list.extend(watched.first().map(|compare| TxnOperation::Get(compare.key.clone())));
     }
-    // No single pop of a transaction can run again, so it needs all its room at once.
+    // A pop inside a transaction cannot be retried with a higher result limit, so it starts with
+    // it.
     for one in &mut list {
         if let Some(wider) = one.with_room(ANY_ELEMENT_ROOM) {
             *one = wider;
@@ -324,7 +335,7 @@ fn as_operations(watched: Vec<Compare>, joined: Joined, splits: bool) -> Plan {
     })
 }
 
-/// Runs steps as one change, if the watched keys are still the same.
+/// Plans the steps as one transaction on a copy. If a watched key has changed, none runs.
 pub(crate) fn as_txn(watched: Vec<Compare>, steps: Vec<PreparedCommand>) -> ReadModifyWrite {
     Box::new(move |txn, caller| {
         for compare in &watched {

@@ -56,7 +56,7 @@ impl CachedCall {
     }
 }
 
-/// The call of a function as one of its script.
+/// Translates FCALL into the arguments of an EVALSHA of its library; `None` for other commands.
 pub(crate) async fn as_script(
     client: &mut Client,
     arguments: &Arguments,
@@ -66,6 +66,7 @@ pub(crate) async fn as_script(
     }
     let catalog = load_catalog(client, &arguments[1..2], table::may_write(arguments)).await?;
     match translate(client, &catalog, arguments) {
+        // A role that may write everything is told why it cannot call another role's function.
         Err(error) if catalog.owner.is_none() && error == Reply::error(NOT_FOUND) => {
             let all = Catalog::for_administration(client, client.consistency()).await?;
             let owner = all.function(&arguments[1]).and_then(|(library, _)| library.owner.as_ref());
@@ -81,8 +82,9 @@ pub(crate) async fn as_script(
     }
 }
 
-/// Reads the libraries for these functions, and for the commands that arrived with their calls. A
-/// call that may write never runs a stale library.
+/// Returns the libraries that the client sees. Commands that arrived together share one read. A
+/// call that `writes` never runs a stale library, and a local read that lacks one of the
+/// `functions` is repeated as a linearizable one, if a leader is there.
 async fn load_catalog(
     client: &mut Client,
     functions: &[Bytes],
@@ -138,6 +140,7 @@ fn is_call(arguments: &Arguments) -> bool {
     source(arguments) == Some(Source::Function)
 }
 
+/// Rewrites FCALL as EVALSHA, and puts the library's script into the node's cache.
 fn translate(
     client: &Client,
     catalog: &Catalog,

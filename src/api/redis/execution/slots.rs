@@ -1,4 +1,8 @@
 //! The slot rule for Redis commands: which of them need one hash slot, and which one that is.
+//!
+//! The *slot rule*: in a spread keyspace, all keys of an atomic command or transaction must be in
+//! one hash slot, as in Redis Cluster. A `Reach` names the slot or the partitions that a command
+//! may use.
 
 use bytes::Bytes;
 
@@ -118,6 +122,7 @@ impl Client {
         map.is_some_and(|map| map.has_slot_rule() && map.splits_multi())
     }
 
+    /// Fails with `refusal` if the slot rule holds in the client's keyspace.
     fn allow_cross_slot(&self, command: &str, refusal: Rejection) -> Result<()> {
         self.node.frontend.allow_cross_slot(&self.keyspace, command, refusal, self.ctx())
     }

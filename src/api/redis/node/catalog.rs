@@ -6,7 +6,8 @@
 //! # Rules
 //! - A library of a role that may write everything is *shared*: all roles see it. Any other library
 //!   belongs to the role that has loaded it.
-//! - A role sees another role's library only if that role may write all that it may read or write.
+//! - A role sees another role's library only if the owner may write every key that the viewing role
+//!   may read or write.
 //! - Each role has its own names. Its library hides another one with the same name, but only from
 //!   the roles that see it.
 //! - A role changes only its own libraries. Roles that may write everything change all.
@@ -34,7 +35,7 @@ pub(crate) const SHARED_KEY: &[u8] = b"libraries";
 /// The feature level from which each role has a value, and so a quota, of its own.
 const OWN_VALUES_LEVEL: u32 = 4;
 
-/// A value with libraries.
+/// One stored value: the shared libraries, or those of one role.
 pub(crate) struct StoredLibraries {
     pub(crate) key: Bytes,
     /// 0 if the key is missing.
@@ -61,7 +62,8 @@ impl Catalog {
         self.values.iter().flat_map(|value| &value.libraries)
     }
 
-    /// Of two libraries with the same name, the lower rank counts. `None` for an invisible one.
+    /// The precedence of a library, which is also its owner's index in `values`; `None` if it is
+    /// invisible. Of two libraries with the same name, the lower rank wins.
     fn rank(&self, library: &Library) -> Option<usize> {
         match &library.owner {
             Some(owner) => self.owners.iter().position(|visible| visible == owner),
@@ -125,7 +127,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// The writes after which the values have these libraries.
+    /// The operations that replace the stored libraries with `all`. Unchanged values get none.
     pub(crate) fn writes(
         &self,
         all: Vec<Arc<Library>>,
@@ -137,7 +139,8 @@ impl Catalog {
                 |rank: &usize| feature_level >= OWN_VALUES_LEVEL || self.values[*rank].version > 0;
             let at = self.rank(&library).filter(has_own_value).unwrap_or(self.owners.len());
             let first = by_value[at].entry(library.name.clone()).or_insert(Arc::clone(&library));
-            // An application may load its library again that it has loaded before the upgrade.
+            // Two libraries with one name in the shared value must be the same one: an application
+            // may reload a library that it loaded before the upgrade.
             if first.code != library.code || first.owner.is_some() && first.owner != library.owner {
                 return Err(Error::Unimplemented(format!(
                     "this role does not own the library {}, and roles have names of their own only \

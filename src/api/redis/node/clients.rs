@@ -21,9 +21,10 @@ use crate::{
     service::{Access, RoleId},
 };
 
-/// Each member has so many ids for its clients. So a client has the same id in the lists of all
-/// nodes, which is below 2^53.
+/// The size of each member's range of client ids. So a client has the same id in the lists of all
+/// nodes.
 const IDS: u64 = 1 << 32;
+/// The number of such ranges. It keeps all ids below 2^53.
 const MEMBERS: u64 = 1 << 20;
 
 /// All clients of this node.
@@ -43,7 +44,8 @@ pub(crate) struct ClientHandle {
     pub(crate) since: Instant,
     pub(crate) invalidations: Invalidations,
     profile: Mutex<Profile>,
-    /// Ends its wait for elements, with an error if that is wanted.
+    /// Set while the client is blocked. CLIENT UNBLOCK sends whether the command fails with an
+    /// error.
     waits: Mutex<Option<oneshot::Sender<bool>>>,
     /// Cancelled once the connection has ended, or must end after its present command.
     gone: CancellationToken,

@@ -1,4 +1,5 @@
-//! Predicts which changes are expensive, so that cheap ones need not wait behind them.
+//! Predicts which *changes* (scripts, transactions and read-modify-write commands) are expensive,
+//! so that cheap ones need not wait behind them.
 //!
 //! A change of a few hundred microseconds is short work. But 200 clients that repeat one would
 //! delay each other request by a tenth of a second. The node predicts as a CPU predicts branches: a
@@ -17,7 +18,8 @@ use crate::service::RoleId;
 /// A change that takes longer is expensive.
 pub(crate) const CHEAP: Duration = Duration::from_micros(200);
 const SLOTS: usize = 4096;
-/// The bits of a slot that have the counter. The others have a part of the class's hash.
+/// The low two bits of a slot, which hold the counter. The other bits are a tag from the class's
+/// hash.
 const COUNTER: u32 = 3;
 /// From this count on, a class is expensive.
 const EXPENSIVE: u32 = 2;
@@ -51,6 +53,8 @@ impl Default for Costs {
 }
 
 impl Costs {
+    /// The slot of a class, and its counter. If the slot has another tag, the counter is the
+    /// default.
     fn count(&self, class: CostClass) -> (&AtomicU32, u32) {
         let slot = &self.0[class.hash as usize % SLOTS];
         match slot.load(Relaxed) {

@@ -1,9 +1,11 @@
 //! A library of functions, and the format in which the cluster stores libraries.
 //!
-//! A value is a list of [`Fields`], one for each library by its name. Each has its code and its
-//! functions as fields. Release 0.3 takes any other field for a function, and of several fields
-//! `code` only the last. So the owner is in an earlier field `code`. For the same reason, a
-//! function's flags that have no effect are in an earlier field `name`.
+//! A stored value is a list of [`Fields`], one for each library by its name. A library has a field
+//! `code`, and a field `function` for each of its functions.
+//!
+//! Release 0.3 reads any unknown field as a function, but keeps only the last of repeated fields.
+//! So newer data is in a repeated field: the owner in an extra `code` before the real one, and a
+//! function's other flags in an extra `name` before the real one.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,13 +18,13 @@ use crate::{
 };
 
 const CODE: &[u8] = b"code";
-/// Precedes the owner. No code begins like this.
+/// The prefix of the extra field `code`. No library's code begins like this.
 const OWNER: &[u8] = b"owner=";
 const FUNCTION: &[u8] = b"function";
 const NAME: &[u8] = b"name";
 const DESCRIPTION: &[u8] = b"description";
 const ONLY_READS: &[u8] = b"only-reads";
-/// Precedes these flags. No name begins like this.
+/// The prefix of the extra field `name`. No function's name begins like this.
 const FLAGS: &str = "flags=";
 
 pub(crate) const NO_WRITES: &str = "no-writes";
@@ -75,7 +77,8 @@ impl Library {
         self.sha1.get_or_init(|| sha1(&self.script()))
     }
 
-    /// About the memory that it retains. Its texts are also in the value that it shares.
+    /// Its approximate memory. Names and descriptions count twice: `code` keeps the stored value
+    /// alive, which has them too.
     pub(crate) fn bytes(&self) -> usize {
         let of_function = |function: &Function| {
             size_of::<Function>() + function.name.len() + function.description.len()

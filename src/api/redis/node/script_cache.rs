@@ -1,8 +1,9 @@
-//! The scripts that a node knows, and those that it runs.
+//! A node's cache of Lua scripts by their SHA-1, the allowlist of scripts, and the parsing of a
+//! script's shebang line and of EVAL's keys.
 //!
-//! A node runs any script unless its settings forbid it. The scripts of widely used libraries run
-//! even then: locks, rate limits, and caches. They are known by a hash of their text without
-//! comments and line breaks, and exactly that text runs.
+//! With `--redis-scripts=false`, a node runs only the scripts of widely used libraries: locks, rate
+//! limits, and caches. `KNOWN` lists them by a hash of their text without comments and line breaks,
+//! and exactly that text runs.
 
 use std::collections::HashMap;
 
@@ -33,6 +34,7 @@ pub(crate) struct Script {
 /// The scripts that a node knows by their SHA-1. If they are too many, the role with the most bytes
 /// loses its least recently used one. So no role can push out the scripts of others.
 pub(crate) struct Scripts {
+    /// False if only the scripts in `KNOWN` may run.
     runs_all: bool,
     texts: Mutex<Texts>,
     /// Held while a client of this node changes the index of the stored scripts.
@@ -52,13 +54,15 @@ struct CachedScript {
     text: Bytes,
     /// The role whose client has sent it first.
     role: String,
+    /// The value of `Texts::uses` at its last use.
     used: u64,
 }
 
 impl Texts {
-    /// Forgets scripts of the role with the most bytes until there is room, but not this one.
+    /// Evicts scripts of the role with the most bytes until the cache is within its limit. Keeps
+    /// `newest`.
     fn evict(&mut self, newest: &str) {
-        // Each takes a place too.
+        // A minimum weight makes the limit on bytes enforce `MAX_SCRIPTS` too.
         let weight = |known: &CachedScript| known.text.len().max(MAX_BYTES / MAX_SCRIPTS);
         while self.by_sha1.values().map(weight).sum::<usize>() > MAX_BYTES {
             let mut sums = HashMap::<&str, usize>::new();
@@ -116,9 +120,10 @@ impl Scripts {
         Some(known.text.clone())
     }
 
-    /// The SHA-1 of a text. That takes longer than a small script, and clients repeat their texts.
+    /// The SHA-1 of a text, from the cache if possible: hashing takes longer than a small script
+    /// runs, and clients repeat their texts.
     pub(crate) fn sha1(&self, text: &[u8]) -> String {
-        // Others would wait for the comparison.
+        // Comparing a long text would hold the lock for too long.
         if text.len() > MAX_BYTES / 64 {
             return sha1(text);
         }

@@ -1,4 +1,5 @@
-//! The nodes as clients of Redis Cluster see them.
+//! The topology that clients of Redis Cluster see. The node learns it by polling the other members
+//! for the addresses of their Redis Cluster ports.
 //!
 //! # Purpose
 //! Such a client sends each command to the primary of the key's slot. The leader of a shard is its
@@ -7,11 +8,13 @@
 //! `other_shards` knows. `redirect` names the primary to clients that go elsewhere.
 //!
 //! # Invariants
-//! - Only members that have just named their address are shown. Some clients remember a dead one
-//!   for long. Members without this port, and those of an earlier release, name none.
-//! - A new member names no address until it has caught up, so that clients send it no reads.
-//! - The exception is a node that is cut off. It shows all members that it has known, and itself as
-//!   a replica, and replies `CLUSTERDOWN`. Otherwise its clients would never ask another node.
+//! - Only members that replied to the last poll with an address are shown, because some clients
+//!   remember a dead node for long. Members without this port, or of an earlier release, send no
+//!   address.
+//! - A new member sends no address until it has caught up, so that clients send it no reads.
+//! - A node that is *cut off* from the leader also shows the members that no longer reply. It shows
+//!   itself as a replica, and replies `CLUSTERDOWN`. Otherwise its clients would never ask another
+//!   node.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -33,10 +36,10 @@ use crate::{
 
 /// The word with which a member asks another one for its address.
 pub(crate) const ADDRESS: &[u8] = b"cluster-address";
-/// How often the members are asked.
+/// The pause between two polls of the members.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
-/// How long a member may take to answer. A client may have to wait for two questions, and some wait
-/// only a second for the list of nodes.
+/// How long a member may take to reply. A client may have to wait for the running poll and the next
+/// one, and some clients wait only a second for the list of nodes.
 const TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The port to which a client has connected.
@@ -66,15 +69,16 @@ pub(crate) struct Topology {
     pub(crate) other_shards: OtherShards,
 }
 
-/// A member that has named its address once.
+/// Another member that has sent its address at least once.
 #[derive(Clone)]
 struct Other {
     address: HostPort,
-    /// Whether it has answered the last question.
+    /// Whether the member replied to the last poll with an address.
     answers: bool,
 }
 
-/// Lets callers share a question. Each of them gets the answer to one that began after its call.
+/// Lets concurrent callers share one poll. Each caller returns after a poll that began after its
+/// call. Holds the start time of the last completed poll.
 #[derive(Default)]
 pub(crate) struct SharedQuestion(AsyncMutex<Option<Instant>>);
 
@@ -103,7 +107,8 @@ pub(crate) struct ClusterShard {
     pub(crate) nodes: Vec<ClusterNode>,
 }
 
-/// The words with which a node names its address. Empty if it does not answer, or has no such port.
+/// Returns the announcement of `node`, whose first word is its address. Empty if the node is
+/// unreachable, or has no Redis Cluster port.
 pub(crate) async fn ask_for_address(cluster: &dyn ClusterView, node: &NodeRef) -> Vec<Bytes> {
     cluster.ask_redis(node, vec![Bytes::from_static(ADDRESS)], TIMEOUT).await.unwrap_or_default()
 }
@@ -140,13 +145,14 @@ impl Topology {
         let own = ClusterNode { id: me, address: self.own.clone() };
         let (others, leader) = (self.lock().clone(), cluster.leader().map(|leader| leader.id));
         let live = self.leader_elsewhere(cluster).map(|cluster_node| cluster_node.id);
-        // A follower that nobody answers need not wait to know it.
+        // If no member replies, a follower counts as cut off even before `cluster` says so.
         let is_alone = leader != Some(me) && others.values().all(|other| !other.answers);
         let is_cut_off = live.is_none() && (is_alone || cluster.is_cut_off());
         let shown = others.into_iter().filter(|(_, other)| other.answers || is_cut_off);
         let mut cluster_nodes: Vec<_> =
             shown.map(|(id, it)| ClusterNode { id, address: it.address }).collect();
-        // Without a leader, any other member is the better guess: it redirects to the leader.
+        // A node that is cut off shows the last known leader as primary, or else any other member,
+        // which can redirect to the leader. Without a `primary`, this node comes first.
         let primary = match is_cut_off {
             true => cluster_nodes
                 .iter()
@@ -159,7 +165,7 @@ impl Topology {
         primary.into_iter().chain([own]).chain(cluster_nodes).collect()
     }
 
-    /// The shards with their slots, that of this node first. `map` is that of a spread keyspace.
+    /// The shards with their slots, this node's shard first. Only a spread keyspace has a `map`.
     pub(crate) fn cluster_shards(
         &self,
         cluster: &dyn ClusterView,
@@ -190,7 +196,8 @@ impl Topology {
         join(members, self.other_shards.follow(cluster)).await;
     }
 
-    /// Asks the other members for their addresses. After a failover, many clients want them.
+    /// Polls the other members now. Concurrent callers share a poll, because many clients ask at
+    /// once after a failover.
     pub(crate) async fn ask(&self, cluster: &dyn ClusterView) {
         self.asked.ask(self.ask_members(cluster)).await;
     }

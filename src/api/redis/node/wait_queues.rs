@@ -1,4 +1,8 @@
-//! The blocked clients of this node, in a queue for each key.
+//! The blocked clients of this node (`BLPOP`, `XREAD` and the like), in a FIFO queue for each key.
+//!
+//! A client joins the queues of its keys and gets a [`Ticket`]. The queues hold no elements: they
+//! only decide which client to wake when a key changes. The woken client then *looks*, which means
+//! that it reads its keys again, and leaves as many elements as the older clients want.
 
 mod early_pops;
 
@@ -17,14 +21,16 @@ use tokio::sync::Notify;
 use self::early_pops::Early;
 use crate::state::{PartitionSet, Summary, ValueType, partition};
 
-/// Clients with the same kind get elements in the order in which they came: the type for which they
-/// wait, and their group if they share a stream.
+/// What a client waits for: the value type, and the consumer group for `XREADGROUP`. Clients of the
+/// same kind get elements in the order of their arrival.
 pub(crate) type WaitKind = (ValueType, Option<Bytes>);
 
 /// The clients of this node that wait, in a queue for each key.
 #[derive(Default)]
 pub(crate) struct WaitQueues {
+    /// By database and key.
     queues: Mutex<HashMap<(u32, Bytes), WaitQueue>>,
+    /// The number of tickets. A client with several keys counts once.
     clients: AtomicUsize,
 }
 
@@ -37,27 +43,28 @@ struct WaitQueue {
 /// A client in a queue.
 struct WaitingClient {
     kind: WaitKind,
-    /// How many elements it wants.
+    /// How many elements the client wants. 0 for `XREAD`, which takes none.
     wants: usize,
     early: Early,
+    /// Shared with the client's ticket, so its address also identifies the client.
     wake: Arc<Notify>,
 }
 
 impl WaitQueue {
-    /// Those who wait for this.
+    /// The clients of this kind, the oldest first.
     fn waiting_for(&self, kind: &WaitKind) -> impl Iterator<Item = &WaitingClient> {
         self.waiting.iter().filter(move |client| client.kind == *kind)
     }
 
-    /// Wakes the oldest of those who wait for this.
+    /// Wakes the oldest client of this kind.
     fn wake_first(&self, kind: &WaitKind) {
         if let Some(first) = self.waiting_for(kind).next() {
             first.wake.notify_one();
         }
     }
 
-    /// Wakes those who wait for entries of a stream: all who read it alone, and the oldest consumer
-    /// of each group, who wakes the next one if there is more than one new entry.
+    /// Wakes the clients that wait for stream entries: every `XREAD`, and the oldest consumer of
+    /// each group. That consumer wakes the next one if there are more entries than it wants.
     fn wake_readers(&self) {
         let mut groups = HashSet::new();
         for WaitingClient { kind: (value_type, group), wake, .. } in &self.waiting {
@@ -76,6 +83,7 @@ pub(crate) struct Ticket {
     kind: WaitKind,
     wants: usize,
     wake: Arc<Notify>,
+    /// How often the client has read its keys since it joined, or since `renew`.
     looks: AtomicUsize,
 }
 
@@ -84,7 +92,7 @@ impl WaitQueues {
         self.queues.lock()
     }
 
-    /// Joins the queues of some keys, for so many elements of any of them.
+    /// Adds a client to the queue of each key. `wants` is the most elements that it takes of a key.
     pub(crate) fn join(
         self: &Arc<Self>,
         database: u32,
@@ -132,7 +140,8 @@ impl WaitQueues {
         }
     }
 
-    /// Wakes the oldest client that waits for what a key has after a change.
+    /// Wakes the clients that are next in line for the type of a key's new `value`. Only the value
+    /// of a collection, which is a `Summary`, wakes a client.
     pub(crate) fn changed(&self, database: u32, key: &[u8], value: Option<&[u8]>) {
         if self.clients() == 0 {
             return;
@@ -153,7 +162,7 @@ impl Ticket {
         self.wake.notified().await;
     }
 
-    /// How many elements of a key the older clients want that wait for the same.
+    /// The number of elements of `key` that the older clients of the same kind want in total.
     pub(crate) fn position(&self, key: &Bytes) -> usize {
         let queues = self.queues.lock();
         let Some(queue) = queues.get(&(self.database, key.clone())) else { return 0 };
@@ -161,7 +170,7 @@ impl Ticket {
         older.fold(0, |sum, one| sum.saturating_add(one.wants))
     }
 
-    /// Wakes the next younger client that waits for the same.
+    /// Wakes the next younger client of the same kind.
     pub(crate) fn wake_next(&self, key: &Bytes) {
         let queues = self.queues.lock();
         let Some(queue) = queues.get(&(self.database, key.clone())) else { return };
@@ -170,10 +179,13 @@ impl Ticket {
         }
     }
 
+    /// Whether this queue entry belongs to the ticket.
     fn has(&self, client: &WaitingClient) -> bool {
         Arc::ptr_eq(&client.wake, &self.wake)
     }
 
+    /// Whether the client's first look is still to come. That look does more than later ones: it
+    /// reports a key of the wrong type, or registers a consumer with its group.
     pub(crate) fn is_new(&self) -> bool {
         self.looks.load(Relaxed) == 0
     }
@@ -183,6 +195,7 @@ impl Ticket {
         self.looks.store(0, Relaxed);
     }
 
+    /// Counts a look.
     pub(crate) fn has_looked(&self) {
         self.looks.fetch_add(1, Relaxed);
     }
@@ -196,7 +209,7 @@ impl Drop for Ticket {
             let Some(queue) = queues.get_mut(&client) else { continue };
             queue.waiting.retain(|client| !self.has(client));
             if self.wants > 0 {
-                // The next one may have its turn now.
+                // The next client of this kind may have its turn now.
                 queue.wake_first(&self.kind);
                 queue.wake_early(&self.kind);
             }

@@ -1,4 +1,4 @@
-//! What a command is, and how it runs.
+//! A row of the command table: a Redis command's name, arity, key positions, flags and handler.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -22,11 +22,13 @@ pub(crate) struct Command {
     /// The number of arguments with the name, as Redis counts: -2 means 2 or more.
     pub(crate) arity: i8,
     pub(crate) keys: Keys,
+    /// The handler.
     pub(crate) run: Run,
     /// What it does, for `COMMAND DOCS` and the documentation.
     pub(crate) summary: &'static str,
     flags: &'static [Flag],
-    /// How it runs in a script, if it is not about data. Others are refused there.
+    /// The handler inside a script, for a command that is not about data. Without one, a script may
+    /// not call such a command.
     pub(crate) in_script: Option<InScript>,
     /// Its subcommands and what they do, for `HELP`.
     pub(crate) subcommands: Subcommands,
@@ -37,7 +39,7 @@ pub(crate) struct Command {
 pub(crate) enum Flag {
     /// It may change data, although its row names no key that it writes.
     Writes,
-    /// A client may run it before it shows a token, and during a pause.
+    /// A client may run it before it authenticates, and during `CLIENT PAUSE`.
     BeforeLogin,
     /// It manages clients. A pause does not stop it, and it leaves the choice of CLIENT CACHING to
     /// the next command.
@@ -55,13 +57,13 @@ pub(crate) enum Flag {
 /// Subcommands, and what they do.
 pub(crate) type Subcommands = &'static [(&'static str, &'static str)];
 
-/// Answers a script.
+/// The handler of a command that a script calls, if the command is not about data.
 pub(crate) type InScript = fn(&mut Caller<'_>, &Arguments) -> Result<Reply, Reply>;
 
 /// Which arguments are keys, and whether the command may change them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keys {
-    /// None, or their places depend on other arguments.
+    /// No keys, or their positions depend on other arguments.
     None,
     /// The first argument.
     Read,
@@ -72,12 +74,13 @@ pub(crate) enum Keys {
     /// The first two arguments.
     ReadTwo,
     WriteTwo,
-    /// Every other argument.
+    /// Every second argument, as in `MSET`.
     WritePairs,
-    /// All arguments but the last, which is a time.
+    /// All arguments but the last, which is a timeout, as in `BLPOP`.
     WriteButLast,
-    /// As many as the argument at this place says, after it. If another argument precedes it and is
-    /// no time, it is a key too.
+    /// The argument at index `at` is `numkeys`, and the keys follow it. With `at: 2`, the first
+    /// argument is the destination key (`ZUNIONSTORE`), or the timeout of a blocking command
+    /// (`BLMPOP`).
     Counted {
         at: u8,
         writes: bool,
@@ -90,7 +93,7 @@ pub(crate) enum Keys {
     AfterWord {
         writes: bool,
     },
-    /// All arguments after the first, which is a word. The second one is written.
+    /// All arguments after the first, as in `BITOP`. The first of these keys is written.
     AllAfterWord,
 }
 
@@ -111,7 +114,8 @@ impl Keys {
         }
     }
 
-    /// How many keys a command names.
+    /// How many keys a command names. For `Counted` this is an upper bound, which includes the
+    /// options.
     pub(crate) fn count(self, arguments: &Arguments) -> usize {
         match self {
             Self::None => 0,
@@ -139,36 +143,38 @@ pub(crate) fn after_streams(arguments: &Arguments) -> &[Bytes] {
     &rest[..rest.len() / 2]
 }
 
-/// How a command runs.
+/// A command's handler. The variant decides how the connection runs the command.
 #[derive(Clone, Copy)]
 pub(crate) enum Run {
-    /// On data, as planned. Plans depend only on the arguments.
+    /// Reads or writes keys by a plan, which depends only on the arguments.
     Data(fn(&Arguments) -> Result<Plan, Reply>),
-    /// Takes elements, and may wait if there are none. In a transaction, it does not wait.
+    /// A blocking command. In a transaction, it does not block.
     Waiting(fn(&Arguments) -> Result<Wait, Reply>),
-    /// At once, by what the node knows of the client.
+    /// Uses no keys, and replies at once from the state of the client or the node.
     Client(fn(&mut Client, &Arguments) -> Result<Reply, Reply>),
-    /// The same, and other members add to the reply. In a transaction, only this node does it.
+    /// As `Client`, but the other members add to the reply, as for `CLIENT LIST`. In a transaction,
+    /// only this node replies.
     Cluster(fn(&mut Client, &Arguments) -> Result<Reply, Reply>),
-    /// Alone, and not in a transaction.
+    /// An async handler. It runs on its own, and not in a transaction.
     Node(for<'a> fn(&'a mut Client, &'a Arguments) -> BoxFuture<'a, Result<Reply, Reply>>),
-    /// Sends a message.
+    /// Publishes a Pub/Sub message.
     Publish(Topics),
-    /// Alone, and not in a transaction. There is a reply for each name.
+    /// Runs on its own, and not in a transaction. Each channel or pattern gets a reply.
     Subscribe(Topics),
     Unsubscribe(Topics),
     /// Begins to queue commands.
     Multi,
-    /// The commands that were queued since MULTI.
+    /// Runs the commands that were queued since MULTI.
     Exec,
-    /// A script of the client.
+    /// Runs a Lua script or function.
     Script(Source),
-    /// As the subcommand runs.
+    /// Chooses the handler by the subcommand.
     Subcommand(fn(&Arguments) -> Run),
 }
 
 impl Run {
-    /// Plans a command on data, which does not wait then; `None` for others.
+    /// Plans a command that reads, writes or publishes; `None` for any other. The plan of a
+    /// blocking command does not block.
     pub(crate) fn plan(self, arguments: &Arguments) -> Option<Result<Plan, Reply>> {
         match self {
             Self::Data(plan) => Some(plan(arguments)),
@@ -236,8 +242,9 @@ impl Command {
 
     /// The description in the reply to COMMAND.
     pub(crate) fn describe(&self) -> Reply {
+        // The positions of the first and the last key, and the step between keys.
         let [first, last, step] = match self.keys {
-            // The key to which it writes comes first.
+            // Only the destination key has a fixed position.
             Keys::Counted { at: 2, .. } if !matches!(self.run, Run::Waiting(_)) => [1, 1, 1],
             Keys::None | Keys::Counted { .. } | Keys::AfterStreams { .. } => [0, 0, 0],
             Keys::AfterWord { .. } => [2, 2, 1],

@@ -1,8 +1,11 @@
-//! What a command does with data.
+//! The [`Plan`] of a command: its reads and writes, and how their outcomes become its reply.
 //!
 //! Most commands only translate: they plan [`Operations`] of the service from their arguments, and
 //! make a reply of the outcomes. Those that must read before they write plan a [`ReadModifyWrite`],
 //! which runs on a frozen copy of the keyspace.
+//!
+//! Handlers build their plans with the constructors here. Inside a script or another optimistic
+//! transaction, [`Plan::run`] executes a plan of any kind.
 
 use std::ops::Range;
 
@@ -25,8 +28,11 @@ use crate::{
 
 /// What a command does with data.
 pub(crate) enum Plan {
+    /// Operations that are known from the arguments alone.
     Operations(Operations),
+    /// An optimistic transaction, whose writes depend on its reads.
     Optimistic(ReadModifyWrite),
+    /// A Pub/Sub message.
     Publish(Published),
 }
 
@@ -45,7 +51,7 @@ impl Plan {
         Self::Operations(Operations { list, transaction: None, part, answer })
     }
 
-    /// Reads keys. `reply` gets what was found, and the time from which remaining times count.
+    /// Reads keys. `reply` gets their values, and the clock against which their TTLs count.
     pub(crate) fn read_all(
         keys: &[Bytes],
         reply: impl FnOnce(Vec<Option<Versioned>>, UnixMillis) -> Reply + Send + 'static,
@@ -76,7 +82,7 @@ impl Plan {
         }))
     }
 
-    /// The same for a `reply` that does not look at the value.
+    /// As `read`, but only the key's metadata is needed: `reply` must not use the value.
     pub(crate) fn read_head(
         key: &Bytes,
         reply: impl FnOnce(Option<Versioned>, UnixMillis) -> Reply + Send + 'static,
@@ -84,7 +90,8 @@ impl Plan {
         Ok(Self::read(key, reply)?.needing(ValuePart::Nothing))
     }
 
-    /// Reads some bytes of a string. `reply` gets those that exist, and the string's length.
+    /// Reads a range of a string. `reply` gets the existing bytes of the range, and the string's
+    /// length.
     pub(crate) fn read_bytes(
         key: &Bytes,
         bytes: Range<usize>,
@@ -94,6 +101,8 @@ impl Plan {
         let [start, end] = [bytes.start, bytes.end].map(|at| at.min(LARGEST_VALUE_BYTES) as u32);
         let part = ValuePart::Bytes { start, end };
         let plan = Self::operations(vec![TxnOperation::Get(key.clone())], move |outcomes| {
+            // The service may have returned the whole value. `part.of` cuts it to the form of a
+            // partial read: a collection result with the bytes and the length.
             let outcome = match next(outcomes)?.0 {
                 Outcome::Got(found) => part.of(found),
                 result => result,
@@ -136,7 +145,7 @@ impl Plan {
         Ok(Self::operations(list, |outcomes| Ok(reply(next(outcomes)?.0))))
     }
 
-    /// Replaces the text of an error.
+    /// Replaces the error text `from` with `to`. Affects only a plan of operations.
     pub(crate) fn renaming(self, from: &'static str, to: &'static str) -> Self {
         let Self::Operations(Operations { list, transaction, part, answer }) = self else {
             return self;
@@ -150,7 +159,8 @@ impl Plan {
         Self::Operations(Operations { list, transaction, part, answer })
     }
 
-    /// Changes keys depending on what they have.
+    /// Plans an optimistic transaction. `keys` are only validated: the transaction may use others
+    /// too.
     pub(crate) fn optimistic<const N: usize>(
         keys: [&Bytes; N],
         transaction: impl Fn(&mut CheckedTxn<'_>) -> Result<Reply, Reply> + Send + Sync + 'static,
@@ -159,9 +169,9 @@ impl Plan {
         Ok(Self::Optimistic(Box::new(move |txn, _| transaction(txn))))
     }
 
-    /// Runs the plan on a copy of the keyspace.
+    /// Executes the plan inside `txn`, and returns the command's reply.
     pub(crate) fn run(self, txn: &mut CheckedTxn<'_>, caller: &mut Caller<'_>) -> Reply {
-        // Whatever the command before this one has done, it has been measured now.
+        // A checkpoint, so that the work of the previous command counts against the budget.
         if let Err(error) = budget::check() {
             return error.into();
         }
@@ -199,7 +209,7 @@ impl Plan {
                         outcome => outcomes.push(Completed { outcome, ttl_clock }),
                     }
                 }
-                // An answer has no checkpoints. Its time grows with the elements that it gets.
+                // `answer` has no budget checkpoints, so its work is counted in advance.
                 let steps = outcomes.iter().map(Completed::items).sum();
                 budget::step(steps)
                     .map_err(Reply::from)
@@ -207,7 +217,7 @@ impl Plan {
             }
         };
         reply.unwrap_or_else(|error| match error {
-            // The limit of a reply is one of the whole transaction.
+            // A reply that is too large aborts the whole transaction.
             Reply::Error(text) if text == TOO_MANY_VALUES => txn.abort(read_too_large()).into(),
             error => error,
         })

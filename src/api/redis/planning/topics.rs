@@ -24,7 +24,7 @@ impl Topics {
         if self == Self::Patterns { Kind::Pattern } else { Kind::Channel }
     }
 
-    /// The name of a channel inside the cluster.
+    /// The internal name of a channel. Sharded Pub/Sub has a namespace of its own.
     pub(crate) fn inside(self, name: &Bytes) -> Bytes {
         if self == Self::Sharded { sharded(name) } else { name.clone() }
     }

@@ -1,4 +1,8 @@
-//! What a blocking command, such as BLPOP or XREAD, waits for.
+//! The plan of a blocking command, such as BLPOP or XREAD: its keys, what it takes or reads from
+//! them, and its timeout.
+//!
+//! `execution::blocking` does the waiting. In a transaction or a script, [`Wait::into_plan`] runs
+//! the command once, without blocking.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,39 +38,40 @@ pub(crate) struct Wait {
     pub(crate) aim: Aim,
     /// `None` to wait for ever.
     pub(crate) timeout: Option<Duration>,
-    /// The reply if there is nothing, and the command may not wait.
+    /// The reply if the keys have nothing for the client, and the command does not block.
     pub(crate) nothing: Reply,
-    /// Whether the command waits.
+    /// Whether the command blocks. False for XREAD without BLOCK, for example.
     pub(crate) waits: bool,
-    /// Its words, if another shard may need them.
+    /// The command's name and arguments, if it may have to be forwarded to another shard.
     pub(crate) command: Vec<Bytes>,
 }
 
+/// What the command does with its keys.
 pub(crate) enum Aim {
-    /// Elements, and the reply with them.
+    /// Pops elements. The function makes the reply from the key and the popped elements.
     Take(Take, fn(&Bytes, CollectionResult) -> Reply),
-    /// Entries of streams.
+    /// XREAD.
     Read(Newer),
-    /// Entries for a consumer of a group.
+    /// XREADGROUP.
     ReadGroup(Arc<GroupRead>),
 }
 
-/// Which entries of a stream are wanted.
+/// Where XREAD starts in a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum After {
-    /// Those after this one.
+    /// After this ID.
     Entry(EntryId),
-    /// Those that come from now on.
+    /// `$`: only entries that are added from now on.
     End,
-    /// The last one, or the next if there is none.
+    /// `+`: at the last entry, or at the next one if the stream is empty.
     AllButLast,
 }
 
-/// The later entries of some streams.
+/// The options of XREAD.
 pub(crate) struct Newer {
-    /// After which entry of each key.
+    /// The start in each stream, in the order of the keys.
     pub(crate) after: Vec<After>,
-    /// The most entries of each.
+    /// COUNT: the most entries of each stream.
     pub(crate) most: usize,
 }
 
@@ -97,7 +102,7 @@ impl Newer {
     }
 }
 
-/// The time in an argument, in milliseconds. 0 is for ever.
+/// Parses a timeout in milliseconds. 0 means no timeout, and gives `None`.
 pub(crate) fn milliseconds(argument: &Bytes) -> Result<Option<Duration>, Reply> {
     let ms = number(argument)
         .ok_or_else(|| Reply::error("ERR timeout is not an integer or out of range"))?;
@@ -105,7 +110,7 @@ pub(crate) fn milliseconds(argument: &Bytes) -> Result<Option<Duration>, Reply> 
     Ok((ms > 0).then(|| Duration::from_millis(ms)))
 }
 
-/// The time in the arguments of a command, in seconds. 0 is for ever.
+/// Parses a timeout in seconds. 0 means no timeout, and gives `None`.
 pub(crate) fn timeout(argument: &Bytes) -> Result<Option<Duration>, Reply> {
     let seconds = std::str::from_utf8(argument).ok().and_then(|text| text.parse::<f64>().ok());
     match seconds {
@@ -131,7 +136,7 @@ impl Wait {
         Ok(Self { keys, value_type, aim, timeout, nothing, waits: true, command: Vec::new() })
     }
 
-    /// XREAD. Without `block` it does not wait.
+    /// XREAD. `block` is the BLOCK option: `None` does not block, and `Some(None)` blocks for ever.
     pub(crate) fn read(
         keys: &[Bytes],
         newer: Newer,
@@ -140,7 +145,7 @@ impl Wait {
         Self::on_streams(keys, Aim::Read(newer), block)
     }
 
-    /// XREADGROUP. Without `block` it does not wait.
+    /// XREADGROUP. `block` is as in `read`.
     pub(crate) fn read_group(
         keys: &[Bytes],
         read: GroupRead,
@@ -160,7 +165,7 @@ impl Wait {
         Ok(Self { keys, value_type, aim, timeout, nothing, waits, command: Vec::new() })
     }
 
-    /// A command with some keys and a time, such as BLPOP.
+    /// A command whose arguments are keys and then a timeout, such as BLPOP.
     pub(crate) fn pop(
         arguments: &[Bytes],
         value_type: ValueType,
@@ -190,12 +195,12 @@ impl Wait {
         Self::new(keys, value_type, take(Some(end), count), timeout, reply)
     }
 
-    /// The same for a command whose reply is a single element.
+    /// For a command that replies with a single element: finding nothing gives a null bulk string.
     pub(crate) fn of_one(self) -> Self {
         Self { nothing: Reply::Null, ..self }
     }
 
-    /// The same with the words of its command.
+    /// Sets the command's name and arguments.
     pub(crate) fn of_command(self, command: Vec<Bytes>) -> Self {
         Self { command, ..self }
     }
@@ -205,7 +210,7 @@ impl Wait {
         !matches!(self.aim, Aim::Take(..))
     }
 
-    /// After which entries XREAD reads.
+    /// Where XREAD starts in each stream. Empty for other commands.
     pub(crate) fn after(&self) -> &[After] {
         if let Aim::Read(newer) = &self.aim { &newer.after } else { &[] }
     }
@@ -214,12 +219,13 @@ impl Wait {
         if let Aim::Read(newer) = &mut self.aim { &mut newer.after } else { &mut [] }
     }
 
-    /// The same for a command that never waits.
+    /// For a command that never blocks, such as LMPOP.
     pub(crate) fn at_once(self) -> Self {
         Self { waits: false, ..self }
     }
 
-    /// What the command does with each key.
+    /// An operation for each key that needs the same permission as the command. They only serve to
+    /// check permissions, and never run.
     pub(crate) fn operations(&self) -> Vec<TxnOperation> {
         let operation = |key: &Bytes| match &self.aim {
             Aim::Take(take, _) => TxnOperation::Write(self.operation(key, take)),
@@ -244,7 +250,7 @@ impl Wait {
         Operation::Take { key, value_type, take }
     }
 
-    /// How many elements the client wants of a key. A reader leaves all to others.
+    /// How many elements the client wants of a key. 0 for XREAD, which takes none.
     pub(crate) fn wants(&self) -> usize {
         match &self.aim {
             Aim::Take(take, _) => usize::try_from(take.count).unwrap_or(usize::MAX),
@@ -253,7 +259,7 @@ impl Wait {
         }
     }
 
-    /// What the clients have in common that get elements one after another.
+    /// The client's kind in the wait queues. Clients of one kind are served in order.
     pub(crate) fn kind(&self) -> WaitKind {
         let group = match &self.aim {
             Aim::ReadGroup(read) => Some(read.group.clone()),

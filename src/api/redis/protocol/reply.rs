@@ -1,4 +1,7 @@
-//! Replies, and how both versions of the protocol write them.
+//! Replies, their encoding in RESP2 and RESP3, and a connection's buffer of unsent replies.
+//!
+//! [`Output`] keeps the encoded bytes as a queue of *parts*. Small values are copied into a shared
+//! part. A large value is a part of its own, so it needs no copy.
 
 use std::{collections::VecDeque, iter::repeat_n};
 
@@ -35,9 +38,9 @@ pub(crate) enum Version {
 /// A reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// A word, such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(&'static str),
-    /// A word of a script.
+    /// A simple string that a script has returned.
     Status(String),
     /// A code and a text.
     Error(String),
@@ -57,14 +60,14 @@ pub(crate) enum Reply {
     Set(Vec<Reply>),
     /// A message that is not the reply to a command. In version 2 it is an array.
     Push(Vec<Reply>),
-    /// Text with the three letters of its format, such as `txt`.
+    /// A verbatim string, with the three letters of its format, such as `txt`.
     Text([u8; 3], Bytes),
     Boolean(bool),
     /// A decimal number, as text.
     Double(String),
     /// An integer of any length, as text.
     BigNumber(String),
-    /// A whole reply as the client gets it.
+    /// A whole reply that is already encoded, for example by another node.
     Encoded(Bytes),
 }
 
@@ -107,7 +110,7 @@ impl Reply {
         }
     }
 
-    /// The bytes of the values in it, and what it takes besides.
+    /// About the memory that the reply takes: its values, and a `Reply` for each nested element.
     pub(crate) fn value_bytes(&self) -> usize {
         self.bytes_with(size_of::<Self>())
     }
@@ -126,7 +129,7 @@ impl Reply {
         self.bytes_with(FRAMING_BYTES)
     }
 
-    /// The bytes of the values in it, and `overhead` for each part.
+    /// The bytes of the reply's values, plus `overhead` for each nested element.
     fn bytes_with(&self, overhead: usize) -> usize {
         let of_part = |part: &Self| overhead + part.bytes_with(overhead);
         match self {
@@ -148,8 +151,8 @@ impl Reply {
         }
     }
 
-    /// The same reply, if the request's budget allows encoding it. Its parts may share their
-    /// memory, and the encoding does not.
+    /// Returns the reply if the request's budget has the memory to encode it, and otherwise the
+    /// error. The elements of a reply may share memory, but the encoding copies each of them.
     pub(crate) fn within_budget(self) -> Result<Self, Self> {
         let bytes = self.encoded_bytes();
         budget::check_reply(|| bytes)?;
@@ -180,17 +183,18 @@ pub(crate) fn in_arrays(pairs: Vec<(Reply, Reply)>) -> Vec<Reply> {
     pairs.into_iter().map(|(key, value)| Reply::Array(vec![key, value])).collect()
 }
 
-/// Replies on their way to the client.
+/// A connection's buffer of encoded replies that are not sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// Complete parts before `tail`, and how often each is sent.
     parts: VecDeque<(Bytes, usize)>,
+    /// The last part, to which new bytes are appended.
     tail: BytesMut,
     /// The bytes of `parts` in memory.
     bytes: usize,
     /// How much of the first part was sent.
     sent: usize,
-    /// Whether something was written to the socket that it may still hold back.
+    /// Whether bytes were written to the socket since its last flush.
     is_held: bool,
 }
 
@@ -205,8 +209,8 @@ impl Output {
         self.parts.is_empty() && self.tail.is_empty() && !self.is_held
     }
 
-    /// Gives back the memory of replies that were sent, if it is more than this and than what is
-    /// left. Only the latter counts, so a few unsent bytes must not keep a large buffer.
+    /// Frees the spare capacity of `tail` if it exceeds the unsent bytes by more than `most`. `len`
+    /// counts only unsent bytes, so a few of them must not keep a large buffer alive.
     pub(crate) fn shrink(&mut self, most: usize) {
         if self.tail.try_reclaim(self.tail.len() + most + 1) {
             self.tail = BytesMut::from(&self.tail[..]);
@@ -239,7 +243,7 @@ impl Output {
         }
     }
 
-    /// Takes bytes that were sent from [`Self::next`].
+    /// Consumes the first `bytes` of what [`Self::next`] returned, because they were sent.
     pub(crate) fn advance(&mut self, bytes: usize) {
         self.is_held = true;
         let Some((first, times)) = self.parts.front_mut() else { return self.tail.advance(bytes) };
@@ -264,12 +268,12 @@ impl Output {
         parts.collect::<Vec<_>>().concat().into()
     }
 
-    /// Notes that the socket holds nothing back.
+    /// Records that the socket was flushed.
     pub(crate) fn flushed(&mut self) {
         self.is_held = false;
     }
 
-    /// Adds a reply that may come often. Repeated, it takes no more memory.
+    /// Adds a reply that may repeat many times in a row. Equal replies share one part.
     pub(crate) fn write_often(&mut self, version: Version, reply: Reply) {
         self.end_part();
         self.write(version, reply);
@@ -350,6 +354,7 @@ impl Output {
         self.tail.put_slice(b"\r\n");
     }
 
+    /// Appends a value: copied into `tail` if it is small, or else as a part of its own.
     fn put(&mut self, bytes: Bytes) {
         let is_deferred = bytes.len() >= DEFERRED_BYTES.get() && self.len() >= PART_BYTES.get();
         LARGE_BYTES.note_if(|| bytes.len() >= LARGE_BYTES.get());
@@ -365,7 +370,8 @@ impl Output {
         }
     }
 
-    /// Text that must not look like another reply.
+    /// Writes a line of text. Line breaks become spaces, so that the text cannot forge another
+    /// reply.
     fn text(&mut self, mark: u8, text: &str) {
         self.line(mark, text.replace(['\r', '\n'], " ").as_bytes());
     }

@@ -1,4 +1,8 @@
-//! Parses requests: arrays of bulk strings, or a line of words for people and load balancers.
+//! An incremental parser of RESP requests: arrays of bulk strings, or inline commands.
+//!
+//! A request that is too large, or gets no memory, is *skipped*: the parser discards its bytes as
+//! they arrive, and then returns an error reply in its place. The connection stays usable. A
+//! *stranger* is a client that has not authenticated yet.
 //!
 //! # Invariants
 //! * The result does not depend on how the bytes were split on their way.
@@ -33,11 +37,11 @@ const MAX_ARGUMENT_BYTES: i64 = 512 * 1024 * 1024;
 const FRAME_BYTES: usize = 64 * 1024;
 /// The longest line.
 const MAX_LINE_BYTES: usize = 64 * 1024;
-/// The most arguments, and the longest one, of a client that has not shown its token.
+/// The most arguments of a stranger's request, and the bytes of the longest one.
 const STRANGERS_ARGUMENTS: i64 = 10;
 const STRANGERS_ARGUMENT_BYTES: i64 = 16 * 1024;
 
-/// The most arguments, and the most digits of a length, in requests that are parsed at once.
+/// The limits of the fast path, `take_whole`: the most arguments, and the most digits of a length.
 const FEW_ARGUMENTS: usize = 16;
 const FEW_DIGITS: usize = 6;
 
@@ -54,7 +58,7 @@ pub(crate) enum Request {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Broken(pub(crate) String);
 
-/// The part of a request that has arrived.
+/// The parser of one connection. It holds the part of the current request that has arrived.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     arguments: Vec<Bytes>,
@@ -62,21 +66,23 @@ pub(crate) struct Parser {
     missing: usize,
     /// The bytes of the next argument that are still to come, with its line break.
     rest: Option<usize>,
-    /// The bytes of the arguments so far, including those that were skipped.
+    /// The announced bytes of the arguments so far, also of skipped ones, plus `ARGUMENT_BYTES` for
+    /// each.
     bytes: usize,
-    /// Why the rest of the request is skipped, unless it is too large. Boxed, as is `large`, to
-    /// keep an idle connection small.
+    /// The error that `skip` has set. Boxed, as is `large`, to keep an idle connection small.
     refusal: Option<Box<Reply>>,
-    /// Whether it is.
+    /// Whether the request exceeds both `MAX_BYTES` and the cluster's limit, and so is skipped.
     is_too_large: bool,
-    /// The number of its arguments.
+    /// The number of arguments that the request has announced.
     count: u32,
+    /// Set once an argument exceeds `MAX_VALUE_BYTES`, or the request exceeds `MAX_BYTES`.
     large: Option<Box<Large>>,
 }
 
-/// A request that only some clusters take.
+/// A request whose size must be compared with the cluster's value limit.
 #[derive(Debug)]
 struct Large {
+    /// The number of its arguments.
     count: usize,
     /// The bytes of its longest argument.
     longest: usize,
@@ -84,7 +90,8 @@ struct Large {
 }
 
 impl Large {
-    /// The most memory of its arguments. Its options and scores are no part of the write.
+    /// The most memory that the arguments may take. Options and scores are not part of the write,
+    /// so this adds a margin to the write's limit.
     fn most_bytes(&self) -> usize {
         self.limit.write_bytes() + FRAME_BYTES + self.count * ARGUMENT_BYTES
     }
@@ -111,8 +118,8 @@ impl Large {
 }
 
 impl Parser {
-    /// Takes the next request from the front of `input`; `None` if it is not complete. Only a large
-    /// request asks for the `limit`.
+    /// Takes the next request from the front of `input`; `None` if it is not complete. `limit`
+    /// returns the cluster's value limit, and is called only for a large request.
     pub(crate) fn next(
         &mut self,
         input: &mut BytesMut,
@@ -125,6 +132,7 @@ impl Parser {
         {
             return Ok(Some(Request::Command(arguments)));
         }
+        // Between requests: read an inline command, or an array's header. Empty ones are ignored.
         while self.missing == 0 {
             let Some(first) = input.first() else { return Ok(None) };
             if *first != b'*' {
@@ -211,6 +219,9 @@ impl Parser {
         each.saturating_mul(count).min(most)
     }
 
+    /// Reads the `$length` line of the next argument, if that is still to do, and checks the
+    /// limits. Returns the argument's remaining bytes with its line break; `None` if the line is
+    /// incomplete.
     fn rest_of_argument(
         &mut self,
         input: &mut BytesMut,
@@ -285,13 +296,13 @@ pub(crate) fn copied(arguments: &Arguments) -> Vec<Bytes> {
 
 /// The memory that a copy takes.
 pub(crate) fn bytes_of_copy(arguments: &Arguments) -> usize {
-    /// Of the buffer and the list, and what the allocator adds to them.
+    /// The overhead of the buffer and the `Vec`, including the allocator's.
     const BESIDES: usize = 96;
     BESIDES + arguments.iter().map(|argument| ARGUMENT_BYTES + argument.len()).sum::<usize>()
 }
 
-/// Takes a small request that has arrived as a whole, as most do. `None` leaves any other one to
-/// the parser, which knows the limits and the errors.
+/// The fast path: takes a small request that has arrived completely, as most do. Otherwise returns
+/// `None` and consumes nothing; the incremental parser then applies the limits and reports errors.
 fn take_whole(input: &mut BytesMut) -> Option<Vec<Bytes>> {
     let mut places = [(0, 0); FEW_ARGUMENTS];
     let (count, mut end) = length(input, 0, b'*')?;
@@ -308,7 +319,8 @@ fn take_whole(input: &mut BytesMut) -> Option<Vec<Bytes>> {
     Some(places.iter().map(|(begin, end)| request.slice(begin..end)).collect())
 }
 
-/// The number after `mark`, and where the next line begins.
+/// Parses the line at offset `at`, such as `$5`, which begins with `mark`. Returns its number, and
+/// the offset of the next line.
 fn length(input: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
     let line = input.get(at..)?.strip_prefix(&[mark])?;
     let (mut value, mut digits) = (0, 0);

@@ -9,10 +9,10 @@
 //! Each script still finds the globals as new: the sandbox is cleaned after any script that could
 //! have changed them (`purity`).
 //!
-//! `prelude.lua` makes what a script sees. Functions of Lua that may run for long without a chance
-//! to interrupt them are replaced: those with patterns by `pattern`, and some others there. `json`,
+//! `prelude.lua` sets up the globals that a script sees. It replaces the library functions that
+//! could run for long without an interruption; `pattern` matches patterns for it. `json`,
 //! `msgpack`, `bits` and `layouts` are the libraries `cjson`, `cmsgpack`, `bit` and `struct`.
-//! `random` replaces `math.random`. `reply` translates between replies and values.
+//! `random` replaces `math.random`. `reply` translates between replies and Lua values.
 
 mod bits;
 #[cfg(any(test, fuzzing))]
@@ -68,14 +68,15 @@ use crate::{
     state::MAX_VALUE_BYTES,
 };
 
-/// What a script sees.
+/// The Lua code that sets up a new sandbox.
 const PRELUDE: &str = include_str!("lua/prelude.lua");
 /// A sandbox with more memory forgets its compiled scripts. If that is not enough, it is not used
 /// again.
 const MAX_KEPT_MEMORY: usize = 2 * 1024 * 1024;
 /// A longer text counts as impure, because its bytecode would be copied to find out.
 const MAX_PURE_BYTES: usize = 256 * 1024;
-/// Compiling so many bytes of a text counts as a step.
+/// Compiling or hashing this many bytes counts as one step of the request's budget. So does copying
+/// this many arguments.
 const STEP_BYTES: usize = 16;
 
 /// Looks up a command that a script calls. The table of commands is in a higher layer.
@@ -97,8 +98,8 @@ fn compile_script(lua: &Lua, text: &[u8]) -> Result<Function, Reply> {
     })
 }
 
-/// Compiles a text. The collector rests meanwhile, because it may free what the parser of Lua 5.1
-/// still uses (CVE-2025-49844).
+/// Compiles Lua source. The garbage collector is stopped meanwhile, because it may free what the
+/// parser of Lua 5.1 still uses (CVE-2025-49844).
 fn compile(lua: &Lua, text: &[u8], name: &str) -> mlua::Result<Function> {
     within_budget(text.len() / STEP_BYTES).map_err(Error::runtime)?;
     lua.gc_stop();
@@ -135,13 +136,13 @@ pub(crate) fn run(
     })
 }
 
-/// Where scripts run.
+/// A Lua interpreter that has run the prelude, and runs one script at a time.
 struct Sandbox {
     lua: Lua,
     state: State,
-    /// The functions that `prelude.lua` got.
+    /// The Rust functions that the prelude calls. Each script gets a new `call` in this table.
     functions: Table,
-    /// Runs a script, and catches its errors.
+    /// The prelude's function that runs a script, and catches its errors.
     run: Function,
     /// The tables that outlive a script, and the function that restores their fields.
     globals: Vec<Table>,
@@ -155,6 +156,7 @@ struct Sandbox {
 struct Compiled {
     text: Bytes,
     function: Function,
+    /// Whether the script cannot change the tables that outlive it.
     is_pure: bool,
 }
 
@@ -184,8 +186,10 @@ impl Sandbox {
         let Self { lua, state, functions, run, .. } = self;
         state.reset(lua).map_err(broken)?;
         let (function, is_pure) = self.function(&script.text)?;
+        // Until the script has ended normally, assume that it has changed the globals.
         self.is_dirty.set(true);
         let outcome = lua.scope(|scope| {
+            // The host side of `redis.call`: returns the reply, and whether it is an error.
             let call = scope.create_function_mut(|lua, arguments: MultiValue| {
                 let (used_keys, most) = (txn.used_keys(), 2 * state.most_memory());
                 let reply = match copied(arguments, most, txn)? {
@@ -204,7 +208,8 @@ impl Sandbox {
                 }
                 state.gets(lua, bytes)?;
                 let is_error = matches!(reply, Reply::Error(_));
-                // The script must not go on without what the command has removed.
+                // If Lua has no memory for the reply, abort: the script must not catch that error
+                // and go on, because a popped element would be lost.
                 let value =
                     reply::from_reply(lua, reply, state.version()).inspect_err(|error| {
                         if let Some(error) = exceeded_limit(&broken(error.clone())) {
@@ -218,7 +223,8 @@ impl Sandbox {
             let arguments = self.arguments(function, script)?;
             state.is_running.store(true, Relaxed);
             let outcome = run.call::<(bool, Value, bool)>(arguments);
-            // A command gets incomplete results once the script's time is over.
+            // A command gets incomplete results once the script's time is over. This last
+            // checkpoint then sets `is_over`.
             drop(state.check());
             state.is_running.store(false, Relaxed);
             outcome
@@ -227,6 +233,8 @@ impl Sandbox {
         if state.is_over.load(Relaxed) {
             return Err(late());
         }
+        // `is_done`: the script raised no error. `is_restored`: the prelude has undone its own
+        // changes of the globals, which it makes while it defines a library.
         let (is_done, value, is_restored) = outcome.map_err(broken)?;
         self.is_dirty.set(!(is_pure && is_restored));
         match (is_done, value) {
@@ -243,9 +251,12 @@ impl Sandbox {
         }
     }
 
-    /// The arguments of `run`.
+    /// The arguments of the prelude's `run`: the compiled script, then `KEYS` and `ARGV`.
+    ///
+    /// Creating Lua strings from Rust is slow, so a few short ones travel as one string, followed
+    /// by the number of keys and each length. Otherwise they travel as two tables.
     fn arguments(&self, function: Function, script: &Script) -> mlua::Result<MultiValue> {
-        /// Lua takes a few thousand values in a call.
+        /// The most strings that travel joined. Lua takes only a few thousand values in a call.
         const FEW: usize = 200;
         let (lua, Script { keys, arguments, .. }) = (&self.lua, script);
         let mut values = vec![Value::Function(function)];
@@ -287,9 +298,9 @@ impl Sandbox {
         Ok((function, is_pure))
     }
 
-    /// The sandbox for the next script. `None` if the last one needed much memory, or
-    /// gave a global table a metatable. Only Rust sees all metatables: `__metatable` hides one from
-    /// Lua. Without any, no code of the script can run during the cleaning.
+    /// Restores the globals, and returns the sandbox for reuse. `None` if the sandbox keeps too
+    /// much memory, or the script gave a global table a metatable, whose code could run during the
+    /// cleaning. Rust checks for metatables, because `__metatable` hides one from Lua.
     fn cleaned(self) -> Option<Self> {
         let is_dirty = self.is_dirty.take();
         if is_dirty || cfg!(debug_assertions) {
@@ -308,8 +319,11 @@ impl Sandbox {
     }
 }
 
-/// The arguments of a command, or why it is refused. They follow their number, either one by one or
-/// as a list: `mlua` holds only a few thousand values at once.
+/// Copies the arguments of a `redis.call` out of Lua. The inner error is the reply that refuses
+/// them.
+///
+/// `values` has their number, and then the arguments, either one by one or as one table: `mlua`
+/// holds only a few thousand values at once.
 fn copied(
     mut values: MultiValue,
     most_bytes: usize,
@@ -329,7 +343,7 @@ fn copied(
             Value::String(text) => {
                 let text = text.as_bytes();
                 bytes += text.len();
-                // Lua has equal strings only once.
+                // Lua interns strings, so the copies may take far more memory than the script.
                 if bytes > most_bytes {
                     let most = most_bytes >> 20;
                     let why =
@@ -348,7 +362,7 @@ fn copied(
     Ok(Ok(all))
 }
 
-/// The functions for `prelude.lua` that need nothing of the keyspace.
+/// The Rust functions that `prelude.lua` calls, except `call`, which needs the transaction.
 fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     let functions = lua.create_table()?;
     let add = |name: &str, function: mlua::Result<Function>| functions.raw_set(name, function?);
@@ -361,9 +375,12 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     };
     add("set_version", lua.create_function(set_version))?;
     let shared = state.clone();
+    // Runs a checkpoint now and restarts the instruction count, so that no hook runs while the
+    // prelude fills Lua's stack.
     let rest = move |lua: &Lua, ()| shared.check().and_then(|()| shared.watch(lua, STEP));
     add("rest", lua.create_function(rest))?;
     let shared = state.clone();
+    // The prelude announces each large string that it builds.
     let large = move |lua: &Lua, bytes: f64| {
         within_budget(bytes as usize / budget::STEP_BYTES).map_err(Error::runtime)?;
         shared.gets(lua, bytes as usize)
@@ -402,8 +419,8 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     Ok(functions)
 }
 
-/// Finds a pattern, or a text if `is_plain` is set. Returns the first and the last place of the
-/// match, and then the captures.
+/// Finds a pattern, or a literal string if `is_plain` is set. As `string.find`, returns the first
+/// and the last position of the match, counted from 1, and then the captures.
 fn search(
     lua: &Lua,
     state: &State,
@@ -413,7 +430,7 @@ fn search(
     is_plain: bool,
 ) -> mlua::Result<MultiValue> {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    // Negative places count from the end.
+    // Negative positions count from the end.
     let from = if from < 0 { from.saturating_add(text.len() as i64 + 1) } else { from };
     let from = usize::try_from(from - 1).unwrap_or(0).min(text.len());
     let find = if is_plain { pattern::plain } else { pattern::search };
@@ -464,7 +481,7 @@ fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
     lua.create_string(packed.map(|()| bytes).map_err(|why| at_call(lua, why))?)
 }
 
-/// The value that begins at a place of a text, and the number of bytes behind it.
+/// Decodes the `MessagePack` value at offset `from`. Also returns the number of bytes after it.
 fn unpack(lua: &Lua, text: LuaString, from: usize) -> mlua::Result<(Value, usize)> {
     let text = text.as_bytes();
     let mut rest = text.get(from..).unwrap_or_default();

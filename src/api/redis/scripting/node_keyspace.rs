@@ -1,6 +1,8 @@
-//! The keyspaces in which the nodes keep scripts and libraries.
+//! Reads and writes an internal keyspace in which the nodes keep scripts or libraries.
 //!
-//! A node reads and writes them for a client, but with its own permissions.
+//! A node does so for a client, but with its own permissions. The first write creates the keyspace,
+//! and a write that does not fit raises its *cap* (its max memory). In a full cache, the keyspace
+//! is created with a placeholder cap, and other keyspaces then evict keys for a real one.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -20,12 +22,12 @@ use crate::{
     },
 };
 
-/// In a cache without free memory, such a keyspace begins with at most this part of the cache.
+/// In a full cache, the cap is the stored or available bytes divided by this. See `reduced_cap`.
 const FULL_CACHE_PART: u64 = 16;
 /// How often a write is repeated after its keyspace was created or enlarged.
 const MAX_RETRIES: usize = 4;
 
-/// Such a keyspace. The first write creates it.
+/// The name and the settings of an internal keyspace.
 pub(crate) struct NodeKeyspace {
     pub(crate) name: &'static str,
     /// The initial cap. If the keyspace evicts nothing, the cap grows as needed: the quotas of the
@@ -81,7 +83,7 @@ impl NodeKeyspace {
         Ok(heads.into_iter().map(|head| head.map_or(0, |head| head.version)).collect())
     }
 
-    /// Applies all writes if these keys still have these versions. Returns whether they had.
+    /// Applies all writes if the keys still have these `versions`. Returns whether they had.
     pub(crate) async fn write_if(
         &self,
         client: &Client,
@@ -104,7 +106,8 @@ impl NodeKeyspace {
         Ok(typed::<CommitOutcome>(written?)?.succeeded)
     }
 
-    /// Creates the keyspace or raises its cap, if that is why a write was rejected.
+    /// Creates the keyspace or raises its cap, if that is why a write was rejected. Returns whether
+    /// to retry the write.
     async fn prepare(&self, client: &Client, rejection: &Rejection) -> Result<bool> {
         match rejection {
             Rejection::NoKeyspace => {
@@ -128,8 +131,10 @@ impl NodeKeyspace {
         }
     }
 
-    /// Raises a cap that is too small for `needed` bytes. In a full cache, "default" evicts keys
-    /// for it. As in Redis, a cache that cannot evict takes scripts, but no libraries.
+    /// Raises the current `cap`, which is too small for `needed` bytes. Returns whether it did.
+    ///
+    /// In a full cache, "default" evicts keys for the new cap. As in Redis, a cache that cannot
+    /// evict takes scripts, but no libraries.
     async fn enlarge(&self, client: &Client, cap: u64, needed: u64) -> Result<bool> {
         let grows = self.policy == Policy::NoEviction;
         let wanted = match cap < self.cap {
@@ -138,7 +143,8 @@ impl NodeKeyspace {
             false if grows => cap + MAX_VALUE_BYTES as u64 * 9 / 8,
             false => return Ok(false),
         };
-        // A lower max memory has scaled the caps down, and `wanted` would lower this one.
+        // The rejection names the effective cap, which a lower max memory may have scaled down.
+        // `wanted` must not lower the configured cap.
         let keyspaces = keyspaces(client).await?;
         if keyspaces.iter().any(|one| one.name == self.name && one.cap > wanted) {
             return Ok(false);

@@ -1,9 +1,9 @@
 //! The scripts that SCRIPT LOAD has stored in the cluster, by their SHA-1.
 //!
 //! Without roles, the keyspace evicts unused scripts. With roles, an index in the same keyspace
-//! says which role has stored which. When they take too much, the role with the most bytes loses
-//! its oldest script. So no role can push out the scripts of a smaller one, through however many
-//! nodes.
+//! records which role has stored which script. When the scripts exceed their limit, the role with
+//! the most bytes loses its oldest script. So no role can displace the scripts of a role that
+//! stores less, even through several nodes.
 
 use std::collections::HashMap;
 
@@ -30,12 +30,14 @@ const MAX_BYTES: usize = 3 * 1024 * 1024;
 /// What a script counts besides its text. This also bounds the size of the index.
 const SCRIPT_BYTES: usize = 1024;
 const SHA1_DIGITS: usize = 40;
+/// The key of the index. The key of a script is its SHA-1.
 const INDEX: Bytes = Bytes::from_static(b"index");
 /// How often storing begins again because another node has changed the index.
 const MAX_ATTEMPTS: usize = 20;
 
-/// The oldest script first. It is stored as [`Fields`]: the role, and then the SHA-1 followed by
-/// the length of the text in four bytes, little-endian.
+/// The stored scripts with their roles, the oldest first. Each is one of the value's [`Fields`]:
+/// the name is the role, and the value is the SHA-1 and the text's length in four bytes,
+/// little-endian.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Index(Vec<IndexEntry>);
 
@@ -62,7 +64,8 @@ impl Index {
         Fields::pack(self.0.iter().zip(&values).map(|(one, value)| (&one.role[..], &value[..])))
     }
 
-    /// Adds a script. Returns those that no role has any more.
+    /// Adds a script, and evicts older ones down to `MAX_BYTES`. Returns the SHA-1 of each evicted
+    /// script that no other role has stored.
     fn add(&mut self, new: IndexEntry) -> Vec<Bytes> {
         let counted = |one: &IndexEntry| SCRIPT_BYTES + one.bytes as usize;
         self.0.push(new);
@@ -103,6 +106,7 @@ pub(crate) async fn store(client: &Client, sha1: &str, text: &Bytes) -> Result<(
     let busy = || Error::ResourceExhausted("other clients keep loading scripts; try again".into());
     let mut turn = None;
     for _ in 0..MAX_ATTEMPTS {
+        // Without roles, there is no index.
         if !client.node.access.needs_token() {
             return Ok(KEYSPACE.write_if(client, [], vec![set]).await.map(drop)?);
         }
@@ -111,6 +115,8 @@ pub(crate) async fn store(client: &Client, sha1: &str, text: &Bytes) -> Result<(
             found.map(|found| (found.version, Index::decode(&found.value))).unwrap_or_default();
         let mut writes = vec![set.clone()];
         if !index.0.contains(&entry) {
+            // The clients of this node change the index in turn, so that they do not conflict.
+            // After waiting for the lock, read the index again.
             if turn.is_none() {
                 let storing = timeout(TIMEOUT, client.node.scripts.storing.lock()).await;
                 turn = Some(storing.map_err(|_| busy())?);

@@ -1,4 +1,7 @@
-//! Reads a client's [`Catalog`] from the keyspace of the libraries.
+//! Reads a client's [`Catalog`] of function libraries from their internal keyspace.
+//!
+//! The keyspace has one *value* with the libraries of each role that owns some, and one with the
+//! shared libraries. The node caches decoded values by version, so it usually reads only versions.
 
 use std::sync::Arc;
 
@@ -54,7 +57,8 @@ pub(crate) struct LibraryVersion {
     pub(crate) version: u64,
 }
 
-/// Whether the values with libraries have these versions. False if this shard cannot tell.
+/// Whether the keys of [`KEYSPACE`] still have these versions. False if the read fails, or the
+/// cluster is sharded.
 pub(crate) async fn are_current(
     node: &Node,
     versions: &[LibraryVersion],
@@ -100,6 +104,7 @@ impl Catalog {
         Self::for_calls(client, consistency).await
     }
 
+    /// Reads the libraries of the roles in `owners`, and the shared ones.
     async fn read(
         client: &Client,
         owners: Vec<String>,

@@ -28,16 +28,18 @@ pub(crate) struct ScriptCalls {
     bytes: usize,
 }
 
+/// The context of one run of a transaction: the client, the clocks, and the side effects that must
+/// wait for the commit.
 pub(crate) struct Caller<'a> {
-    /// The time from which remaining times count.
+    /// The clock against which TTLs count.
     pub(crate) now: UnixMillis,
-    /// How far the date is ahead of the replicated clock.
+    /// How far the wall-clock time (the *date*) is ahead of the replicated clock.
     pub(crate) date_ahead_ms: i64,
     /// The messages of a transaction or a script. They leave once its writes have taken effect.
     pub(crate) messages: Vec<Published>,
     /// Whether the transaction needs the client, and this node does not have it.
     pub(crate) needs_client: bool,
-    /// Set if they are wanted.
+    /// Set only if MONITOR needs the calls.
     pub(crate) script_calls: Option<ScriptCalls>,
     channels: &'a Channels,
     /// `None` if the leader runs the transaction for another node.
@@ -83,13 +85,14 @@ impl<'a> Caller<'a> {
         own.or(self.remote_role.map(str::to_owned)).filter(|name| !name.is_empty())
     }
 
-    /// The client. Without it, the transaction fails, and its own node must run it.
+    /// The client. If it is on another node, sets `needs_client` and fails with a placeholder
+    /// reply: the client's own node must then run the transaction.
     pub(crate) fn client(&mut self) -> Result<&'a Client, Reply> {
         self.needs_client |= self.client.is_none();
         self.client.ok_or(Reply::Null)
     }
 
-    /// Keeps a message. The reply counts those who would get it now.
+    /// Queues a message until the commit. The reply counts the subscribers that would get it now.
     pub(crate) fn publish(
         &mut self,
         published: Published,
@@ -105,7 +108,8 @@ impl<'a> Caller<'a> {
         Ok(receivers.into())
     }
 
-    /// Notes that a script calls a command.
+    /// Records a script's call for MONITOR. Beyond `MAX_CALL_BYTES`, one `...` stands for all
+    /// further calls.
     pub(crate) fn note_call(&mut self, arguments: &Arguments) {
         let Some(calls) = self.script_calls.as_mut().filter(|calls| calls.bytes <= MAX_CALL_BYTES)
         else {

@@ -1,4 +1,10 @@
-//! What the node knows of a client, and what its commands need from the node.
+//! [`Client`]: the state of one Redis client, and the services that its commands use.
+//!
+//! These are authentication and permission checks, the consistency of reads, the reservation of the
+//! memory that the client keeps between commands, and the client's view of the cluster.
+//!
+//! A *proxy session* is a `Client` too. It runs a command on the shard that owns the keys, for a
+//! client that is connected to another shard.
 
 use std::sync::{Arc, atomic::AtomicU64};
 
@@ -36,9 +42,11 @@ use crate::{
 /// answer must come before.
 pub(crate) const TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2800);
 
+/// The state of a connection or a proxy session.
 pub(crate) struct Client {
     pub(crate) node: Arc<Node>,
     pub(crate) connection: Arc<Connection>,
+    /// The client as other clients see it, for example in `CLIENT LIST`.
     pub(crate) peer: Arc<ClientHandle>,
     pub(crate) port: Port,
     pub(crate) name: Bytes,
@@ -48,15 +56,17 @@ pub(crate) struct Client {
     /// The number of its database.
     pub(crate) database: u32,
     pub(crate) transactions: Transactions,
-    /// The functions, if a command that arrived with this one has read them. `None` while the
-    /// client has nothing to do.
+    /// The function libraries, if an earlier command of the same pipeline has read them. `None`
+    /// while the client is idle.
     pub(crate) libraries: Option<Arc<Catalog>>,
+    /// The mode of `CLIENT REPLY`.
     pub(crate) replies: Replies,
     /// Set once it has subscribed to anything.
     pub(crate) subscriber: Option<Box<Subscriber>>,
-    /// Set while it caches what it reads.
+    /// Set while `CLIENT TRACKING` is on.
     pub(crate) caching: Option<Box<Caching>>,
-    /// What it has proved, and for how long. `None` for a stranger, who has not shown a token yet.
+    /// The client's login, and how long its credentials are valid. `None` for a *stranger*, which
+    /// has not authenticated yet.
     login: Option<(Login, Arc<CredentialLifetime>)>,
     /// The name of the last command that it was allowed to run.
     pub(crate) command: &'static str,
@@ -65,21 +75,23 @@ pub(crate) struct Client {
     pub(crate) default_consistency: Consistency,
     /// The revision of its last change of the stored scripts or libraries.
     pub(crate) scripts_revision: AtomicU64,
-    /// Whether its reads may be stale.
+    /// Whether the client has sent READONLY, so that its reads may be stale.
     pub(crate) reads_locally: bool,
     /// Whether its present command shares the read index of the command before it.
     pub(crate) read_index: ReadIndex,
-    /// The work of a `Run::Node` that has ended, if it has a permit for the reply.
+    /// The budget of a finished `Run::Node` command, kept because it holds the memory permit for
+    /// the reply.
     pub(crate) work_of_reply: Option<Box<WorkBudget>>,
     /// The revision of its last write.
     written: u64,
     /// Whether it has written anything since [`Self::run_steps`] began.
     has_written: bool,
-    /// The keys that its changes have written, if it stands in for a client whose node wants them.
+    /// In a proxy session: the keys that were written, if the client's node wants them.
     pub(crate) written_keys: Option<Vec<Bytes>>,
-    /// The same for the commands that its scripts have called.
+    /// In a proxy session: the commands that scripts have called, if the client's node wants them.
     pub(crate) script_calls: Option<Vec<Bytes>>,
-    /// Set if it stands in for a client whose node has numbered the command.
+    /// In a proxy session: set if the client's node has numbered the command, to recover a lost
+    /// reply.
     pub(crate) remote_caller: Option<Box<RemoteCaller>>,
     /// How long a command may take.
     timeout: std::time::Duration,
@@ -100,9 +112,11 @@ pub(crate) enum ReadIndex {
     Confirmed,
 }
 
-/// What a client has taken of the node's account for all that it keeps.
+/// The memory that the node has reserved for a client's state between commands: its names, queued
+/// commands, watched keys and subscriptions.
 #[derive(Default)]
 pub(crate) struct Reservation {
+    /// The permit for `bytes` and `next_bytes` together.
     pub(crate) kept: Kept,
     bytes: usize,
     /// Further bytes, for the next command of an open transaction.
@@ -193,7 +207,7 @@ impl Client {
         }
     }
 
-    /// Shows other clients its present state, and the command that it has run.
+    /// Publishes the client's current state and last command to its handle, for `CLIENT LIST`.
     pub(crate) fn show(&self, command: &'static str) {
         self.peer.set_profile(Profile {
             role: self.role(),
@@ -228,7 +242,7 @@ impl Client {
         self.term().is_none_or(|term| term.is_over())
     }
 
-    /// The time for which its proof is good. The connection ends with it.
+    /// How long the client's credentials are valid. The connection ends when they expire.
     pub(crate) fn term(&self) -> Option<&Arc<CredentialLifetime>> {
         self.login.as_ref().map(|(_, term)| term)
     }
@@ -239,6 +253,7 @@ impl Client {
         checked.inspect_err(|_| self.refused(self.command, Denial::NoRight))
     }
 
+    /// Records that the client was denied `what`.
     pub(crate) fn refused(&self, what: &'static str, why: Denial) {
         let (role, from) = (self.role(), Some(self.connection.address()));
         self.node.access.refused(&self.node.metrics, Refusal { role, what, from, why });
@@ -262,7 +277,7 @@ impl Client {
             return Err(Reply::error(wrong));
         }
         self.login = Some((login, Arc::new(access.term(login))));
-        // They were those of the previous role.
+        // The cached libraries were those of the previous role.
         self.libraries = None;
         if let Some(subscriber) = &self.subscriber {
             subscriber.inbox.set_role(login.role);
@@ -309,6 +324,7 @@ impl Client {
         }
     }
 
+    /// Records the revision of a write. 0 means that nothing was written.
     pub(crate) fn wrote(&mut self, revision: u64) {
         self.written = self.written.max(revision);
         self.has_written |= revision > 0;
@@ -333,8 +349,9 @@ impl Client {
         self.is_leaving = true;
     }
 
-    /// Ends the connection after a transient error of a command that sets it up. Libraries repeat
-    /// such commands when they reconnect. Many ignore the reply, and go on without the effect.
+    /// Ends the connection after a transient error of a setup command, such as AUTH. Many libraries
+    /// ignore the reply and would go on without the command's effect, but repeat the command when
+    /// they reconnect.
     pub(crate) fn fail_setup(&mut self, error: Error) -> Error {
         self.connection.log_closing("a command that sets it up has failed for a transient reason");
         self.leave();
@@ -345,7 +362,7 @@ impl Client {
         self.is_leaving
     }
 
-    /// Whether the client wants the next reply.
+    /// Whether the client wants the next reply. Counts that reply against `CLIENT REPLY SKIP`.
     pub(crate) fn takes_reply(&mut self) -> bool {
         let now = self.replies;
         self.replies = match now {
@@ -368,8 +385,8 @@ impl Client {
         self.subscriber.is_some() || self.caching.is_some() || self.transactions.has_begun()
     }
 
-    /// Gives the next commands more time: for so many bytes to cross slow links between the nodes,
-    /// and for so many commands of a transaction to run.
+    /// Extends the timeout of the next commands by the time that `bytes` need to cross slow links
+    /// between the nodes, and that a transaction of `commands` needs to run.
     pub(crate) fn allow_time_for(&mut self, bytes: usize, commands: usize) {
         const COMMANDS_PER_MS: usize = 10;
         let to_run = std::time::Duration::from_millis((commands / COMMANDS_PER_MS) as u64);
@@ -392,7 +409,7 @@ impl Client {
         fits
     }
 
-    /// Waits for that memory.
+    /// As `try_reserve_next`, but waits for the memory.
     pub(crate) async fn reserve_next(&mut self, next: usize) -> Result<()> {
         self.settle_reservation()?;
         let Reservation { kept, bytes, next_bytes } = &mut self.reservation;
@@ -401,17 +418,18 @@ impl Client {
         Ok(())
     }
 
-    /// Releases the memory that commands did not need.
+    /// Resizes the reservation to what the client keeps now.
     ///
     /// # Errors
-    /// If they needed more, and the node does not have it. Then the client must leave.
+    /// If the client keeps more than the node can reserve. Then the connection must end.
     pub(crate) fn settle_reservation(&mut self) -> Result<()> {
         if !self.transactions.is_queueing() {
             self.reservation.next_bytes = 0;
             self.reservation.kept.end_overdraft();
         }
         self.resize_reservation(self.kept_bytes()).or_else(|_| {
-            // These come from replies, not from what the client has sent.
+            // Drop the watched fields first: they come from replies, so the client did not choose
+            // their size.
             self.transactions.fields.forget();
             self.resize_reservation(self.kept_bytes())
         })
@@ -466,7 +484,7 @@ impl Client {
             + caching.as_deref().map_or(0, Caching::kept_bytes)
     }
 
-    /// Tells the clients of this node that this one has written these keys.
+    /// Invalidates the written keys for this node's clients with `CLIENT TRACKING`.
     pub(crate) fn notify_written(&self, keys: Vec<WrittenKey>, revision: u64) {
         if !keys.is_empty() {
             self.node.tracking.wrote(self.peer.id, self.database, keys, revision);
@@ -480,7 +498,8 @@ impl Client {
         self.check(is_allowed, &format!("{} all keys of {keyspace:?}", right.as_str()))
     }
 
-    /// Replies that the client's role may not do something, unless it may.
+    /// Unless `is_allowed`, records a refusal and returns the error that the role may not do
+    /// `what`.
     pub(crate) fn check(&self, is_allowed: bool, what: &str) -> Result<(), Reply> {
         if is_allowed {
             return Ok(());
@@ -517,7 +536,7 @@ impl Client {
         Ok(answer.found)
     }
 
-    /// The same with all that exist now, even if this shard has missed their creation.
+    /// As `keyspaces`, but also with those whose creation this shard has missed so far.
     pub(crate) async fn current_keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
         self.node.frontend.learn_keyspaces(self.ctx()).await?;
         self.keyspaces(Consistency::Linearizable).await

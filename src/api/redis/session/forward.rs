@@ -1,4 +1,6 @@
-//! Translates a client's command for a proxy session at the owner of its keyspace, and the answer.
+//! Forwards a client's work to the shard that owns its keyspace, where a proxy session runs it in
+//! the client's name. Then applies the side effects in the answer on this node: MONITOR lines,
+//! invalidations and Pub/Sub messages.
 
 use bytes::Bytes;
 
@@ -19,8 +21,9 @@ use crate::{
 };
 
 impl Client {
-    /// Has a proxy session on another shard do something. `None` if the keyspace has come here. If
-    /// `work` must wait for the memory of the reply, nothing was applied.
+    /// Runs `wanted` in a proxy session on `owner`. `writes` says whether it may write. Returns
+    /// `None` if the keyspace has moved to this shard. If `work` must wait for the memory of the
+    /// reply, nothing was applied.
     pub(crate) async fn forward(
         &mut self,
         owner: Owner,
@@ -31,7 +34,7 @@ impl Client {
         self.forward_piece(owner, None, wanted, writes, work).await
     }
 
-    /// The same for a command that sees only some partitions.
+    /// As `forward`. With a `piece`, the command sees only these partitions.
     pub(crate) async fn forward_piece(
         &mut self,
         owner: Owner,

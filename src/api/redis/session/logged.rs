@@ -1,7 +1,8 @@
-//! The reply of a proxy session as the log has it, for the case that the proxy's node dies.
+//! Keeps the reply of a proxy session in the Raft log, so that it survives the proxy's node.
 //!
-//! A batch logs [`RemoteReplies`], and so does a solo transaction of a proxy session. The client's
-//! node makes the proxy's answer from them.
+//! A batch logs [`RemoteReplies`] with its writes, and so does a solo transaction of a proxy
+//! session ([`RemoteCaller::logged`]). If the proxy's answer is lost, the client's node fetches the
+//! logged replies, and rebuilds the answer from them ([`ReplyForm::complete`]).
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ use crate::{
     state::WriteNumber,
 };
 
-/// Where a [`RedisAnswer`] has the result of some work.
+/// Which field of a [`RedisAnswer`] has the result. That depends on the kind of work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyForm {
     /// In `reply`.
@@ -28,7 +29,7 @@ pub(crate) enum ReplyForm {
 
 impl ReplyForm {
     pub(crate) fn of(wanted: &Wanted) -> Self {
-        // No other read of streams writes.
+        // XREADGROUP is the only blocking read of streams that writes, and so reaches the log.
         let reads_group = |words: &[Bytes]| {
             words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"))
         };
@@ -67,6 +68,7 @@ impl ReplyForm {
 
 /// The node for which a proxy session runs a numbered command.
 pub(crate) struct RemoteCaller {
+    /// The number by which the caller finds the outcome after a lost answer.
     pub(crate) number: WriteNumber,
     form: ReplyForm,
     /// What the command has published. A command without writes may run again, so only the caller
@@ -74,7 +76,7 @@ pub(crate) struct RemoteCaller {
     pub(crate) messages: Mutex<Vec<Published>>,
 }
 
-/// Messages as a [`RedisAnswer`] has them.
+/// Flattens messages as a [`RedisAnswer`] has them: channel, message, channel, message.
 pub(crate) fn in_turns(messages: Vec<Published>) -> Vec<Bytes> {
     messages.into_iter().flat_map(|Published { channel, message }| [channel, message]).collect()
 }
@@ -84,7 +86,8 @@ impl RemoteCaller {
         Self { number, form: ReplyForm::of(wanted), messages: Mutex::default() }
     }
 
-    /// What the log gets of a solo transaction. `None` if that is too large.
+    /// Encodes a solo transaction's reply and side effects for the log. `None` if the reply is too
+    /// large, or is not of the expected form.
     pub(crate) fn logged(
         &self,
         reply: &Reply,
@@ -101,7 +104,8 @@ impl RemoteCaller {
             ReplyForm::Reply | ReplyForm::Entries => vec![encode_reply(reply, version)],
             ReplyForm::Words => reply.into_words().ok()?,
         };
-        // Without these, messages are lost, caches are invalidated later, and MONITOR shows less.
+        // Side effects that are too large are left out. After a lost answer, messages are then
+        // lost, caches are invalidated later, and MONITOR shows less.
         let messages =
             if fits(&in_turns(messages.to_vec())) { messages.to_vec() } else { Vec::new() };
         let written = if fits(written) { written.to_vec() } else { Vec::new() };

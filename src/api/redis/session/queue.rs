@@ -1,4 +1,7 @@
-//! What a client has sent since MULTI, and the keys that it watches.
+//! A client's transaction state: the commands that it has queued since MULTI, and its watched keys.
+//!
+//! Once a transaction is large, its commands on data are *packed* into shared buffers. The other
+//! commands stay in a plain list, and [`Queue::all`] merges both into the original order.
 
 use std::borrow::Cow;
 
@@ -19,42 +22,46 @@ use crate::{
 /// A client's watched keys, and its commands since MULTI.
 #[derive(Default)]
 pub(crate) struct Transactions {
+    /// For each watched key, the condition that it is unchanged.
     pub(crate) watched: Vec<Compare>,
     pub(crate) fields: WatchedFields,
+    /// Set between MULTI and EXEC.
     pub(crate) queue: Option<Queue>,
 }
 
+/// The commands since MULTI, with running totals for the limits of a transaction.
 #[derive(Default)]
 pub(crate) struct Queue {
     /// The commands that are not packed.
     pub(crate) commands: Vec<Vec<Bytes>>,
     /// Set once the transaction is large.
     pub(crate) packed: Option<Box<Packed>>,
-    /// The memory that all of them take.
+    /// The memory that all commands take, packed or not.
     pub(crate) bytes: usize,
-    /// The part of it that the arguments of scripts take.
+    /// The memory that the arguments of script calls take.
     pub(crate) script_bytes: usize,
-    /// The number of their arguments, and of the keys among those.
+    /// The number of arguments of all commands, and of the keys among them.
     pub(crate) arguments: usize,
     pub(crate) keys: usize,
-    /// The keys that their writes name, and the bytes of those keys and their values.
+    /// The number of operations of the commands that may write, and the bytes of their keys and
+    /// values. A read-modify-write counts as one operation.
     pub(crate) steps: usize,
     pub(crate) payload: usize,
-    /// Whether one of them may write.
+    /// Whether any command may write.
     pub(crate) writes: bool,
     /// Whether a command was refused, so that EXEC must fail.
     pub(crate) is_broken: bool,
 }
 
-/// The commands on data in a large transaction. They take a fraction of the memory of other ones.
+/// The commands on data in a large transaction. Packed, they take a fraction of the memory.
 pub(crate) struct Packed {
-    /// Neighbouring commands, each run with the number of other commands before it.
+    /// Runs of consecutive packed commands, each with the number of unpacked commands before it.
     pub(crate) runs: Vec<(usize, Vec<Bytes>)>,
-    /// The cluster's limit when the transaction became large.
+    /// The cluster's value limit when the transaction became large.
     pub(crate) limit: ValueLimit,
-    /// The memory that they take.
+    /// The memory that the packed commands take.
     pub(crate) bytes: usize,
-    /// The room for the next ones.
+    /// The unused rest of the buffer that small commands share.
     buffer: BytesMut,
 }
 
@@ -64,7 +71,7 @@ impl Packed {
     /// What a command takes in a list that grows by doubling, on average.
     const PLACE_BYTES: usize = size_of::<Bytes>() * 3 / 2;
 
-    /// Adds a command after so many others, and returns the memory that it takes.
+    /// Adds a command that follows `place` unpacked commands. Returns the memory that it takes.
     fn push(&mut self, place: usize, arguments: &[Bytes]) -> usize {
         let mut words = pack_words(arguments);
         if words.len() <= Self::BUFFER_BYTES / 16 {
@@ -128,7 +135,7 @@ impl Queue {
         })
     }
 
-    /// Makes EXEC fail. So the node need not keep the commands.
+    /// Makes EXEC fail, and drops the commands, which will never run.
     pub(crate) fn break_off(&mut self) {
         self.is_broken = true;
         (self.commands, self.packed) = (Vec::new(), None);

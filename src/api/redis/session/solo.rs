@@ -1,4 +1,7 @@
-//! Runs commands that read before they write as solo transactions, on this node.
+//! Runs a read-modify-write command as a solo transaction: on its own snapshot, outside any batch.
+//!
+//! That happens on the client's node, or in a proxy session on the shard that owns the keys. This
+//! file also has the reads of WATCH, and the helpers that run other work within a request's budget.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -28,8 +31,11 @@ use crate::{
 };
 
 impl Client {
-    /// Runs a transaction, and returns its reply. If its work must wait, it has no effect yet. The
-    /// errors are those that [abort](crate::error::Error::aborts) it.
+    /// Runs a transaction, and returns its reply. `reach` limits its keys in a spread keyspace. The
+    /// node remembers by `class` whether such transactions are expensive.
+    ///
+    /// If `work` must wait and restart, nothing was applied. The errors are those that
+    /// [abort](crate::error::Error::aborts) the transaction.
     pub(crate) async fn transact(
         &mut self,
         transaction: &ReadModifyWrite,
@@ -37,11 +43,11 @@ impl Client {
         class: CostClass,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
-        // It may read anything.
+        // The transaction may read anything, so EXEC must compare the versions of the watched keys.
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (node, begun) = (Arc::clone(&self.node), Instant::now());
         let is_monitored = self.wants_script_calls();
-        // Those of the last attempt.
+        // The calls of the last attempt, for MONITOR.
         let script_calls = Mutex::new(None);
         let transaction = |txn: &mut CheckedTxn<'_>, now| {
             let (mut caller, started) = (Caller::new(now, self), Instant::now());
@@ -56,6 +62,8 @@ impl Client {
         };
         work.set_class(class.hash, node.costs.is_expensive(class));
         let (keyspace, ctx) = (&self.keyspace, self.ctx());
+        // A command that should only read tries a read-only run first. `read` is `None` if the
+        // command writes after all.
         let only_reads = match self.read_index {
             ReadIndex::Shared => Some(Consistency::LOCAL),
             ReadIndex::ByLevel | ReadIndex::Confirmed => Some(self.own_consistency()),
@@ -69,6 +77,8 @@ impl Client {
             }
             None => None,
         };
+        // A proxy session logs its reply with the writes, in case this node fails before it
+        // replies.
         let answer = |done: &Result<(Reply, Vec<_>, Vec<Bytes>), Reply>| {
             let calls = script_calls.lock().as_ref().map(|calls: &ScriptCalls| calls.shown.clone());
             let logged = self.remote_caller.as_ref().zip(done.as_ref().ok());
@@ -88,7 +98,7 @@ impl Client {
         let has_read = only_reads.is_some() && revision == 0;
         self.read_index = if has_read { ReadIndex::Confirmed } else { ReadIndex::Own };
         let (traffic, duration) = (&node.metrics.traffic, begun.elapsed());
-        // It has no revision if it only read.
+        // Revision 0 means that the transaction wrote nothing.
         if revision > 0 {
             traffic.wrote(1, duration)
         } else {
@@ -113,7 +123,8 @@ impl Client {
         self.node.channels.is_monitored() || self.script_calls.is_some()
     }
 
-    /// Tells MONITOR and client-side caches what a transaction has done.
+    /// Records a transaction's revision, and passes its effects to MONITOR and client-side caches.
+    /// A proxy session collects them for the client's node.
     pub(crate) fn committed(&mut self, revision: u64, script_calls: &[Bytes], written: &[Bytes]) {
         self.wrote(revision);
         match &mut self.script_calls {
@@ -138,18 +149,19 @@ impl Client {
         Ok(reply.await?.unwrap_or_else(|error| error))
     }
 
-    /// Runs code that needs no keys within a budget, as long work if necessary.
+    /// Runs code that needs no keys within a request's budget. Restarts it as a long request if
+    /// necessary.
     pub(crate) async fn compute<T>(&self, run: impl Fn() -> T) -> Result<T> {
         let mut work = self.work();
         run_with_restarts!(work, work.run(&run), self.wait_for_turn(&mut work, None).await)
     }
 
-    /// The work of a command that begins.
+    /// A new budget for one command.
     pub(crate) fn work(&self) -> WorkBudget {
         WorkBudget::new(&self.node.admission.work)
     }
 
-    /// Waits until long work may begin again.
+    /// Waits until `work` may restart as a long request.
     pub(crate) async fn wait_for_turn(
         &self,
         work: &mut WorkBudget,
@@ -158,7 +170,7 @@ impl Client {
         work.wait(presence, Some(&self.connection), self.ctx()).await
     }
 
-    /// What the keys have now, as conditions that hold until one of them changes.
+    /// For WATCH: reads the keys, and returns conditions that hold until a key changes.
     pub(crate) async fn watch(&self, keys: &[Bytes]) -> Result<Vec<Compare>> {
         let mut work = self.work();
         let found = run_with_restarts!(
@@ -172,6 +184,7 @@ impl Client {
         }
     }
 
+    /// As `watch`, for keys on another shard.
     async fn watch_elsewhere(&self, keys: &[Bytes]) -> Result<Vec<Compare>> {
         let found =
             self.node.frontend.heads(&self.keyspace, keys, Consistency::Linearizable, self.ctx());

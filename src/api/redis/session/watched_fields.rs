@@ -18,14 +18,14 @@ use crate::{
     },
 };
 
-/// The most fields of watched hashes that a client may read, and their most bytes. Of the hashes
-/// that it reads afterwards, the versions count.
+/// The most fields that are recorded for one client, and their most bytes. Beyond that, EXEC
+/// compares the versions of the further hashes.
 const MOST: (usize, usize) = (1000, MAX_VALUE_BYTES);
 
 /// What a key or a field takes besides its bytes.
 const FIELD_BYTES: usize = 128;
 
-/// Fields with the values that the client has read.
+/// The names of fields, each with the value that the client has read; `None` for a missing field.
 type ReadFields = Vec<(Bytes, Option<Bytes>)>;
 
 /// What a client has read of its watched keys.
@@ -34,14 +34,16 @@ pub(crate) struct WatchedFields(Arc<Mutex<Noted>>);
 
 #[derive(Debug, Default)]
 struct Noted {
-    /// The keys that it has used. `None` if it has read more than some fields, or has written.
+    /// The watched keys that the client has used, with the fields that it has read. `None` if EXEC
+    /// must compare the key's version, because the client has used the key in another way.
     keys: BTreeMap<Bytes, Option<ReadFields>>,
     /// How many fields were noted, and their bytes.
     size: (usize, usize),
 }
 
 impl WatchedFields {
-    /// Notes what operations outside of a transaction read of the watched keys.
+    /// Records what operations outside of a transaction read of the watched keys. Returns the
+    /// operations with an `answer` that also records the values of the fields.
     pub(crate) fn follow(&self, watched: &[Compare], mut operations: Operations) -> Operations {
         let is_watched = |key: &Bytes| watched.iter().any(|one| one.key == *key);
         let mut reads = Vec::new();
@@ -73,7 +75,7 @@ impl WatchedFields {
         operations
     }
 
-    /// Notes that the client has used all keys in a way that needs their versions.
+    /// Makes EXEC compare the versions of all watched keys.
     pub(crate) fn need_versions(&self, watched: &[Compare]) {
         watched.iter().for_each(|one| self.note(&one.key, None));
     }
@@ -85,14 +87,14 @@ impl WatchedFields {
         of_keys + count * FIELD_BYTES + bytes
     }
 
-    /// Forgets the fields, because the node has no room for them. Of their hashes, the versions
-    /// count.
+    /// Drops the recorded fields to free memory. EXEC then compares the versions of their hashes.
     pub(crate) fn forget(&self) {
         let Noted { keys, size } = &mut *self.0.lock();
         keys.values_mut().for_each(|fields| *fields = None);
         *size = (0, 0);
     }
 
+    /// Adds fields to the record of `key`. `None` makes EXEC compare the key's version.
     fn note(&self, key: &Bytes, fields: Option<ReadFields>) {
         let Noted { keys, size } = &mut *self.0.lock();
         let known = keys.entry(Bytes::copy_from_slice(key)).or_insert_with(|| Some(Vec::new()));
@@ -108,7 +110,8 @@ impl WatchedFields {
         }
     }
 
-    /// What must hold for EXEC, whose commands leave `room` for the bytes of fields.
+    /// The conditions of EXEC. A key's recorded fields replace its version if all recorded fields
+    /// fit into `room` bytes, and the feature `level` allows it.
     pub(crate) fn conditions(
         &self,
         watched: Vec<Compare>,
@@ -128,9 +131,11 @@ impl WatchedFields {
     }
 }
 
-/// The fields that a read has found. They keep neither the hash nor the request in memory.
+/// Pairs the `names` of a read with their values. Copies both, so that they keep neither the hash
+/// nor the request in memory.
 fn found(names: Vec<Bytes>, done: &Completed) -> Option<ReadFields> {
     let Ok(Outcome::Collection(result)) = &done.outcome else { return None };
+    // `numbers` has an item for each name, but `elements` only for the fields that exist.
     let mut values = result.elements.iter().map(|(value, _)| Bytes::copy_from_slice(value));
     let value = |exists: &Option<i64>| exists.and_then(|_| values.next());
     let names = names.iter().map(|name| Bytes::copy_from_slice(name));

@@ -48,8 +48,8 @@ pub(crate) fn all_elements(
     all.collect()
 }
 
-/// Combines sets, of which `None` is an empty one. If a member is in several, `merge` makes its
-/// score of two, and is told the place of the second set.
+/// Combines sets; `None` is an empty set. `merge` computes a member's score. For each set that
+/// contributes, it gets the score so far, and the set's index with the member's score there.
 pub(crate) fn combined<'a>(
     how: Combination,
     sets: &'a [Option<Collection>],

@@ -16,7 +16,7 @@ pub(crate) struct ConsumerGroup<'a> {
     pub(crate) name: &'a Bytes,
     /// The stream, without the changes.
     pub(crate) stream: Collection,
-    /// The last entry that a consumer has got.
+    /// The group's last delivered ID, without the changes.
     pub(crate) last: EntryId,
     pub(crate) changes: MetadataChanges,
 }
@@ -45,7 +45,7 @@ impl<'a> ConsumerGroup<'a> {
         })
     }
 
-    /// Notes the last entry that a consumer has got.
+    /// Sets the group's last delivered ID.
     pub(crate) fn set_last(&mut self, last: EntryId) {
         self.changes.set(&StreamMetadata::Group { group: self.name, last });
     }
@@ -55,14 +55,15 @@ impl<'a> ConsumerGroup<'a> {
         self.changes.set(&StreamMetadata::Pending { group: self.name, entry });
     }
 
-    /// Notes that an entry is not pending any more.
+    /// Removes an entry from the pending entries (PEL).
     pub(crate) fn confirm(&mut self, entry: Pending<'_>) {
         self.changes.remove(&StreamMetadata::Pending { group: self.name, entry });
     }
 
-    /// Notes that a consumer has asked for entries. Returns whether it is new.
+    /// Creates a consumer, or updates the time when it was last seen. Returns whether it is new.
     pub(crate) fn see(&mut self, name: &[u8], now_ms: u64) -> bool {
-        /// A consumer that asks often does not write each time.
+        /// The precision of that time, so that a consumer that polls often does not write each
+        /// time.
         const EXACT_MS: u64 = 5000;
         let new = StreamMetadata::Consumer { group: self.name, name, seen_ms: now_ms };
         let known = self.stream.find_mark(&new).ok();
@@ -80,7 +81,7 @@ impl<'a> ConsumerGroup<'a> {
     }
 }
 
-/// The last entry that a consumer of a group has got. `None` if there is no such group.
+/// A group's last delivered ID. `None` if there is no such group.
 pub(crate) fn last_of(stream: &Collection, group: &[u8]) -> Option<EntryId> {
     let at = stream.find_mark(&StreamMetadata::Group { group, last: EntryId::default() }).ok()?;
     match StreamMetadata::of(stream.at(at)?)? {

@@ -1,8 +1,8 @@
-//! Absolute times of clients.
+//! Converts the absolute times of clients, as in `EXPIREAT`, to the replicated clock and back.
 //!
-//! The state keeps deadlines by the replicated clock, which never steps. Clients mean the date,
-//! which may have been corrected. So commands speak of the date, and their operations are converted
-//! on the way to the state and back.
+//! The state keeps deadlines by the replicated clock, which never steps. Clients mean the
+//! wall-clock time, here called the *date*, which may have been corrected. So commands use the
+//! date, and their operations and outcomes are shifted by the difference.
 
 use super::operations::Operations;
 use crate::{
@@ -13,7 +13,8 @@ use crate::{
 };
 
 impl Operations {
-    /// Converts the operations of a command. The date is `ahead_ms` ahead of the replicated clock.
+    /// Converts the deadlines in the operations to the replicated clock, and the times in their
+    /// outcomes back to the date. The date is `ahead_ms` ahead of the replicated clock.
     pub(crate) fn by_date(mut self, ahead_ms: i64) -> Self {
         if ahead_ms == 0 {
             return self;
@@ -33,6 +34,7 @@ impl Operations {
             answer(&mut outcomes.zip(has_dates.into_iter().chain(std::iter::repeat(false))).map(
                 |(Completed { mut outcome, ttl_clock }, has)| {
                     if let (Ok(Outcome::Collection(result)), true) = (&mut outcome, has) {
+                        // -1 stands for a field without a TTL.
                         let deadlines = result.numbers.iter_mut().flatten().filter(|at| **at >= 0);
                         deadlines.for_each(|at| *at = date_of(UnixMillis(*at), ahead_ms).0);
                     }
@@ -59,7 +61,7 @@ pub(crate) fn date_of(clock: UnixMillis, ahead_ms: i64) -> UnixMillis {
     UnixMillis(clock.0.saturating_add(ahead_ms))
 }
 
-/// A time in seconds and microseconds.
+/// The reply of TIME: seconds and microseconds.
 pub(crate) fn clock(UnixMillis(now): UnixMillis) -> Reply {
     let parts = [now.div_euclid(1000), now.rem_euclid(1000) * 1000];
     Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into())

@@ -12,8 +12,8 @@ use crate::{
     },
 };
 
-/// A pop needs room for the elements in the answer. Most are smaller. If one is not, the pop runs
-/// again with more room.
+/// The most bytes of elements that a pop first allows for its reply. If an element is larger, the
+/// pop runs again with a higher limit.
 const USUAL_BYTES: u64 = 64 * 1024;
 
 /// Takes up to `count` elements from an end, or any members of a set.
@@ -44,10 +44,11 @@ pub(crate) fn members(elements: Vec<(Bytes, Score)>, has_scores: bool) -> Reply 
 
 /// How many elements a scan visits without COUNT.
 const SCAN_COUNT: u64 = 10;
-/// It visits at least so many, because up to three members of a large set share a cursor.
+/// The lowest count of a scan, because up to three members of a large set share a cursor.
 const LEAST_SCANNED: u64 = 3;
-/// The last cursor that is a part of a hash, and the bits that the part leaves out.
+/// The cursors from 1 to this one are the first 30 bits of a hash, plus 1. Cursor 0 ends a scan.
 const LAST_CURSOR: u64 = 1 << 30;
+/// The low bits of a hash that such a cursor leaves out.
 const OMITTED_BITS: u32 = 34;
 
 /// A scan of a set, a sorted set or a hash.
@@ -62,7 +63,8 @@ pub(crate) struct ElementScan {
 }
 
 impl ElementScan {
-    /// Goes on at a cursor. A larger one is a whole hash, as earlier releases return.
+    /// Resumes at a cursor. A cursor above `LAST_CURSOR` is a whole hash, as earlier releases
+    /// return.
     pub(crate) fn new(cursor: &Bytes) -> Result<Self, Reply> {
         let cursor = std::str::from_utf8(cursor).ok().and_then(|text| text.parse().ok());
         let from = match cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))? {
@@ -80,7 +82,8 @@ impl ElementScan {
     pub(crate) fn reply(self, next: Option<i64>, found: Vec<Reply>) -> Reply {
         let cursor = match next.unwrap_or(0) as u64 {
             0 => 0,
-            // Only members that were made for this have such hashes. The scan must still end.
+            // The short cursor would not advance, so return the whole hash. Only crafted members
+            // collide like this.
             next if next >> OMITTED_BITS == self.from >> OMITTED_BITS => next.max(LAST_CURSOR + 1),
             next => (next >> OMITTED_BITS) + 1,
         };

@@ -1,13 +1,14 @@
-//! Places on the earth as numbers, so that places near each other have numbers near each other.
+//! Geohashes for the geospatial index: encoding, distances, and the ranges that a search must read.
 //!
-//! The longitude and the latitude are cut into halves again and again. The bits that say which
-//! halves take turns in the number. Redis keeps 26 of each, which is exact to 0.6 m.
+//! A point's *number* is its geohash. The ranges of longitude and latitude are each halved 26
+//! times, as in Redis, which is exact to 0.6 m. The number interleaves the bits that say which half
+//! has the point. So each cell of the grid, at any coarseness, is one range of numbers.
 
 use std::ops::Range;
 
-/// How often both are cut.
+/// The bits of each coordinate.
 const STEPS: u32 = 26;
-/// The bits of a whole number.
+/// The bits of a geohash.
 const BITS: u32 = 2 * STEPS;
 /// Redis' radius of the earth, in metres.
 const EARTH: f64 = 6_372_797.560_856;
@@ -22,7 +23,7 @@ struct Degrees {
     high: f64,
 }
 
-/// A place, in degrees.
+/// A position on the earth, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Point {
     pub(crate) longitude: f64,
@@ -32,13 +33,13 @@ pub(crate) struct Point {
 /// The part of the earth that a search covers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Shape {
-    /// All places within this many metres.
+    /// A circle with this radius in metres.
     Circle(f64),
     /// A box with this width and height in metres.
     Box(f64, f64),
 }
 
-/// Puts zeros between the lower bits.
+/// Moves bit N to bit 2N, for interleaving.
 fn spread(bits: u32) -> u64 {
     let masks = [
         (16, 0x0000_ffff_0000_ffff),
@@ -50,7 +51,7 @@ fn spread(bits: u32) -> u64 {
     masks.iter().fold(u64::from(bits), |bits, (shift, mask)| (bits | bits << shift) & mask)
 }
 
-/// Takes every other bit.
+/// The inverse of `spread`: moves bit 2N to bit N.
 fn gather(bits: u64) -> u32 {
     let masks = [
         (1, 0x3333_3333_3333_3333),
@@ -63,7 +64,8 @@ fn gather(bits: u64) -> u32 {
     masks.iter().fold(first, |bits, (shift, mask)| (bits | bits >> shift) & mask) as u32
 }
 
-/// Which of the equal parts of a range has this value. The end belongs to the last one.
+/// Divides a range into 2^`steps` equal cells, and returns the index of the cell with `value`. The
+/// upper end belongs to the last cell.
 fn part(value: f64, Degrees { low, high }: Degrees, steps: u32) -> u32 {
     let parts = 1_u32 << steps;
     (((value - low) / (high - low) * f64::from(parts)) as u32).min(parts - 1)
@@ -75,19 +77,19 @@ fn number(place: Point, latitudes: Degrees) -> u64 {
 }
 
 impl Point {
-    /// `None` if the place is beyond the edge of the map.
+    /// `None` if the point is beyond the edge of the map.
     pub(crate) fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let is_within = |value: f64, Degrees { low, high }: Degrees| (low..=high).contains(&value);
         let place = Self { longitude, latitude };
         (is_within(longitude, LONGITUDES) && is_within(latitude, LATITUDES)).then_some(place)
     }
 
-    /// The number that stands for it.
+    /// The point's geohash, which is its score in the sorted set.
     pub(crate) fn number(self) -> u64 {
         number(self, LATITUDES)
     }
 
-    /// The middle of all places with a number.
+    /// The centre of the cell with this geohash.
     pub(crate) fn of(number: u64) -> Self {
         let middle = |part: u32, Degrees { low, high }: Degrees| {
             let parts = f64::from(1_u32 << STEPS);
@@ -100,7 +102,8 @@ impl Point {
         }
     }
 
-    /// The text that geohash.org uses, which has other latitudes and fewer bits than its letters.
+    /// The reply of GEOHASH: the standard geohash, whose latitudes reach ±90°. The bits suffice for
+    /// ten letters, so the eleventh is always `0`.
     pub(crate) fn text(self) -> String {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         const COUNT: u32 = 10;
@@ -109,7 +112,7 @@ impl Point {
         (1..=COUNT).map(letter).chain(['0']).collect()
     }
 
-    /// The way between two places, in metres.
+    /// The great-circle distance in metres, by the haversine formula.
     pub(crate) fn distance(self, other: Self) -> f64 {
         let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
         let across = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
@@ -123,13 +126,14 @@ impl Point {
 }
 
 impl Shape {
-    /// The distance of a place from the middle, if the shape around it has that place.
+    /// The distance from `middle` to `place`, if the shape around `middle` contains `place`.
     pub(crate) fn distance(self, middle: Point, place: Point) -> Option<f64> {
         match self {
             Self::Circle(radius) => {
                 Some(middle.distance(place)).filter(|distance| *distance <= radius)
             }
             Self::Box(width, height) => {
+                // The width counts along the latitude of `place`, as in Redis.
                 let along = Point { longitude: place.longitude, ..middle };
                 let along = Point { latitude: place.latitude, ..along };
                 let across = Point { longitude: middle.longitude, ..along };
@@ -142,24 +146,25 @@ impl Shape {
         }
     }
 
-    /// Ranges with the numbers of all places in the shape, and of some others.
+    /// Sorted ranges of geohashes that cover the shape around `middle`, and some points outside it.
     pub(crate) fn ranges(self, middle: Point) -> Vec<Range<u64>> {
-        /// A shape may reach over so many parts of the earth in each direction.
+        /// The most grid cells, in each direction, that cover the shape's bounding box.
         const MOST_PARTS: u32 = 3;
         let (width, height) = match self {
             Self::Circle(radius) => (2.0 * radius, 2.0 * radius),
             Self::Box(width, height) => (width, height),
         };
+        // The bounding box reaches `up` degrees north and south, and `aside` degrees east and west.
         let up = (height / 2.0 / EARTH).to_degrees();
         let latitudes =
             ((middle.latitude - up).max(LATITUDES.low), (middle.latitude + up).min(LATITUDES.high));
-        // The degrees are shortest at the edge that is nearer to a pole.
+        // A degree of longitude is shortest at the edge that is nearer to a pole.
         let narrow = latitudes.0.abs().max(latitudes.1.abs()).to_radians().cos();
         let part_of_turn = (width / 2.0 / (2.0 * EARTH * narrow)).min(1.0);
         let aside = (2.0 * part_of_turn.asin()).to_degrees();
         let around = aside >= 180.0;
         let (west, east) = (middle.longitude - aside, middle.longitude + aside);
-        // Beyond the edge of the map, the other edge goes on.
+        // A box that crosses the antimeridian is split in two.
         let longitudes = match () {
             () if around => vec![(LONGITUDES.low, LONGITUDES.high)],
             () if west < LONGITUDES.low => {
@@ -170,6 +175,7 @@ impl Shape {
             }
             () => vec![(west, east)],
         };
+        // Cover each box with the finest grid that needs few cells. Each cell is one range.
         let mut ranges = Vec::new();
         for longitudes in longitudes {
             let parts = |steps: u32| {

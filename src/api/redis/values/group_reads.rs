@@ -1,4 +1,4 @@
-//! Delivers the entries of streams to a consumer of a [`ConsumerGroup`].
+//! XREADGROUP: delivers the entries of streams to a consumer of a [`ConsumerGroup`].
 
 use bytes::Bytes;
 
@@ -36,10 +36,11 @@ impl DeliveryCapacity {
         reply_bytes: MAX_REPLY_BYTES,
     };
 
-    /// An entry as a reply. `names` has the bytes of the group's name and of the consumer's.
+    /// Returns the entry at index `at` as a reply, and deducts it from the capacity. `None` if it
+    /// does not fit. `names` is the length of the group's name plus that of the consumer's.
     pub(crate) fn entry(&mut self, stream: &Collection, at: usize, names: usize) -> Option<Reply> {
         self.entries = self.entries.checked_sub(1)?;
-        // One always fits.
+        // The metadata of the first entry always fits, however long the names are.
         let is_first = self.metadata_bytes == MAX_METADATA_BYTES;
         let left = self.metadata_bytes.checked_sub(METADATA_BYTES + names);
         self.metadata_bytes = if is_first { left.unwrap_or(0) } else { left? };
@@ -47,22 +48,24 @@ impl DeliveryCapacity {
     }
 }
 
-/// What a consumer reads.
+/// The arguments of XREADGROUP.
 #[derive(Clone)]
 pub(crate) struct GroupRead {
     pub(crate) keys: Vec<Bytes>,
     pub(crate) group: Bytes,
     pub(crate) consumer: Bytes,
-    /// `None` for new entries. Otherwise those after this one that the consumer got before.
+    /// For each key: `None` for new entries (`>`), or the ID after which the consumer's pending
+    /// entries are delivered again.
     pub(crate) after: Vec<Option<EntryId>>,
+    /// COUNT: the most entries of each stream.
     pub(crate) most: usize,
-    /// Whether new entries count as confirmed.
+    /// NOACK: whether new entries count as acknowledged, and do not become pending.
     pub(crate) confirms: bool,
 }
 
 impl GroupRead {
-    /// How many entries of a stream no consumer has got. Without the group, there is an error for
-    /// all.
+    /// How many entries of a stream the group has not delivered yet. `usize::MAX` if the group is
+    /// missing, so that every waiting consumer runs the read and gets the error.
     pub(crate) fn new_entries(&self, stream: &Collection) -> usize {
         let Some(last) = last_of(stream, &self.group) else { return usize::MAX };
         last.next().map_or(0, |next| stream.len() - lower_bound(stream, next))
@@ -106,7 +109,7 @@ impl GroupRead {
         })
     }
 
-    /// New entries, which become pending.
+    /// Delivers new entries, which become pending unless NOACK is set.
     fn new_ones(
         &self,
         group: &mut ConsumerGroup<'_>,
@@ -134,7 +137,7 @@ impl GroupRead {
         }))
     }
 
-    /// Entries that the consumer got before and has not confirmed.
+    /// Delivers the consumer's pending entries after the ID `after` again.
     fn again(
         &self,
         group: &mut ConsumerGroup<'_>,

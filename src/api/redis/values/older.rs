@@ -1,4 +1,7 @@
-//! Commands while the cluster has nodes of an older release.
+//! Keeps reads of hashes compatible with nodes of an older release.
+//!
+//! Below [`FIELDS_LEVEL`], a query of a hash must not enter the log. So it becomes a `Get` of the
+//! whole hash, and this node answers the query from the value.
 
 use super::operations::Operations;
 use crate::{
@@ -14,7 +17,7 @@ use crate::{
 pub(crate) const FIELDS_LEVEL: u32 = 2;
 
 impl Operations {
-    /// Reads whole hashes instead of their fields, as long as older nodes read the same log.
+    /// Replaces each query of a hash with a `Get`, if the cluster's feature `level` requires it.
     pub(crate) fn for_level(mut self, level: impl Fn() -> u32) -> Self {
         let looks_at_hashes = self.list.iter().any(|one| look_at_hash(one).is_some());
         if !looks_at_hashes || level() >= FIELDS_LEVEL {
@@ -44,6 +47,7 @@ impl Operations {
     }
 }
 
+/// The query of an operation, if it reads a hash.
 fn look_at_hash(operation: &TxnOperation) -> Option<&CollectionQuery> {
     match operation {
         TxnOperation::Query(_, query) if query.value_type == ValueType::Hash => Some(query),
@@ -51,7 +55,7 @@ fn look_at_hash(operation: &TxnOperation) -> Option<&CollectionQuery> {
     }
 }
 
-/// The answer to a read of a hash that was read as a whole.
+/// Answers `query` from the outcome of the `Get` that replaced it.
 fn looked(query: &CollectionQuery, outcome: Outcome) -> Result<Outcome> {
     let GetOutcome(found) = typed(outcome)?;
     let result = match found {

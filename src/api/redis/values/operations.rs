@@ -28,8 +28,8 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// Whether the log may refuse it for a limit that a copy does not have: an EXEC, or a pop of
-    /// several elements.
+    /// Whether applying the operations from the log may hit a limit that a run on a snapshot does
+    /// not have. True for a transaction that is not split, and for a pop of several elements.
     pub(crate) fn may_exceed_log(&self) -> bool {
         match (&self.transaction, &self.list[..]) {
             (Some(transaction), _) => !transaction.splits,
@@ -38,7 +38,8 @@ impl Operations {
         }
     }
 
-    /// Whether it searches lists several times, in a transaction of the usual size.
+    /// Whether the log's limit on list searches may refuse the operations: they have several
+    /// searches, and are at most `MAX_TXN_OPERATIONS`.
     pub(crate) fn has_limited_searches(&self) -> bool {
         self.list.len() <= MAX_TXN_OPERATIONS
             && self.list.iter().filter(|one| one.is_search()).nth(1).is_some()
@@ -53,11 +54,12 @@ impl Operations {
 /// How a transaction runs.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
-    /// What must hold. Otherwise there are no outcomes.
+    /// The conditions of the transaction. If one fails, there are no outcomes.
     pub(crate) compares: Vec<Compare>,
-    /// Whether the others take effect if an operation is rejected.
+    /// Whether the other operations still take effect if one is rejected, as in EXEC.
     pub(crate) independent: bool,
-    /// Whether it is one transaction for each slot, where the slot rule holds.
+    /// Whether a spread keyspace that requires keys of one slot splits it into a transaction for
+    /// each slot.
     pub(crate) splits: bool,
 }
 
@@ -74,8 +76,8 @@ pub(crate) fn string(found: Option<Versioned>) -> Result<Option<Bytes>, Reply> {
     }
 }
 
-/// The next outcome, with the time from which remaining times in it count. The rejection of a
-/// condition is an outcome too.
+/// The next outcome, with the clock against which its TTLs count. A failed condition is an outcome
+/// too, and not an error.
 pub(crate) fn next(outcomes: Outcomes<'_>) -> Result<(Outcome, UnixMillis), Reply> {
     let Completed { outcome, ttl_clock } = outcomes.next().ok_or_else(|| wrong_outcome(None))?;
     match outcome {

@@ -1,8 +1,9 @@
 //! Patterns for keys, as Redis matches them: `*`, `?`, `[a-c]`, `[^a]` and `\`.
 //!
-//! A pattern is a small machine with a place after each of its parts. For each byte of the text, it
-//! moves from all places at once, which are bits. So the time depends on the length of the text and
-//! not on its content, however many stars there are.
+//! The literal prefix is compared directly. The rest runs as a bit-parallel NFA (Shift-And). A
+//! *part* matches one byte: a literal, `?` or a set. A *place* is a state: at place N, the first N
+//! parts have matched. A star is a self-loop of its place. Each byte of the text advances all
+//! active places at once, so matching never backtracks, however many stars there are.
 
 use bytes::Bytes;
 
@@ -10,6 +11,7 @@ use crate::{admission::budget, api::redis::protocol::reply::Reply, state::MAX_KE
 
 /// The longest pattern: any key, with some special characters.
 const MAX_BYTES: usize = MAX_KEY_BYTES + 64;
+/// The most `u64` words of a bitset of places.
 const MAX_WORDS: usize = MAX_BYTES / 64 + 1;
 
 /// A pattern.
@@ -28,15 +30,16 @@ enum Rest {
     Parts(Box<Parts>),
 }
 
-/// The places of a pattern, as bits. At place N, the first N parts have matched.
+/// The NFA. Each `Vec<u64>` is a bitset of places.
 #[derive(Debug, Clone)]
 struct Parts {
+    /// The number of parts, which is also the accepting place.
     count: usize,
     /// The places with a star, where any byte may follow.
     stars: Vec<u64>,
     /// The row of each byte in `takes`. Bytes that the pattern does not name share the first one.
     rows: [u16; 256],
-    /// From which places a byte leads to the next one.
+    /// For each row, the places from which its bytes lead to the next place.
     takes: Vec<Vec<u64>>,
 }
 
@@ -68,7 +71,7 @@ impl Pattern {
         &self.prefix
     }
 
-    /// Whether matching takes about as long as copying the text.
+    /// Whether matching takes about as long as copying the text: the bitsets have only one word.
     pub(crate) fn is_cheap(&self) -> bool {
         !matches!(&self.rest, Rest::Parts(parts) if parts.stars.len() > 1)
     }
@@ -120,10 +123,11 @@ impl Parts {
         self.count += 1;
     }
 
-    /// Adds a part that some bytes match.
+    /// Adds a part that matches the bytes whose flag is set.
     fn add(&mut self, bytes: [bool; 256]) {
         let (word, bit) = (self.count / 64, 1 << (self.count % 64));
-        // Most sets have few bytes, or all but a few.
+        // Most sets have few bytes, or all but a few. `usual` is the flag of the majority, which
+        // can go on sharing row 0. Only the other bytes need rows of their own.
         let usual = bytes.iter().filter(|is_in| **is_in).count() > 128;
         for byte in (0..=u8::MAX).filter(|byte| bytes[usize::from(*byte)] != usual) {
             self.row(byte);
@@ -136,7 +140,7 @@ impl Parts {
         self.count += 1;
     }
 
-    /// The row of a byte, which no other byte shares.
+    /// Returns the byte's own row. A byte that still shares row 0 first gets a copy of it.
     fn row(&mut self, byte: u8) -> usize {
         let row = &mut self.rows[usize::from(byte)];
         if *row == 0 {
@@ -155,6 +159,7 @@ impl Parts {
             if at % 128 == 127 && budget::step(places.len()).is_err() {
                 return false;
             }
+            // A trailing star matches the rest of the text.
             if places[last] & self.stars[last] & end != 0 {
                 return true;
             }
@@ -173,7 +178,8 @@ impl Parts {
     }
 }
 
-/// The bytes of a set, and what follows the set. A set without an end takes all.
+/// Parses a set after its `[`. Returns a flag for each byte, and the rest of the pattern. A set
+/// without `]` extends to the end of the pattern.
 fn set(mut text: &[u8]) -> ([bool; 256], &[u8]) {
     let is_negated = text.first() == Some(&b'^');
     if is_negated {

@@ -1,8 +1,9 @@
-//! The entries that consumers of a stream have got and not confirmed.
+//! Searches and counts the pending entries (PEL) of a consumer group.
 //!
-//! They are sorted by their IDs and not by consumer, and a group may have hundreds of thousands.
-//! Workers ask for their own when they start. So the node remembers which consumers the parts of
-//! its streams name, and looks only into parts that have changed, or that have what is wanted.
+//! The PEL is sorted by ID and not by consumer, and may have hundreds of thousands of entries.
+//! Workers ask for their own entries when they start. So the PEL is read in *parts* of neighbouring
+//! entries, and the node caches which consumers each part has, by a fingerprint of the part's
+//! content. A search skips the cached parts that lack its consumer.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -30,9 +31,11 @@ threshold! {
 /// How many entries of a part each consumer has. Names are remembered by their hash.
 type Counts = BTreeMap<u64, u64>;
 
+/// The node's cache of counts, for all streams. It is cleared when it is full.
 #[derive(Default)]
 struct Known {
     parts: HashMap<Fingerprint, Arc<Counts>>,
+    /// The number of counts in all cached parts.
     consumers: usize,
 }
 
@@ -57,8 +60,8 @@ pub(crate) fn pending_one<'a>(
     pending(stream, group, id).next().filter(|entry| entry.id == id)
 }
 
-/// Visits the pending entries at some places, or those of one consumer, until `visit` returns
-/// false.
+/// Visits the pending entries at the indexes `places` of the stream, until `visit` returns false.
+/// With a `consumer`, visits only that consumer's entries.
 pub(crate) fn search<'a>(
     stream: &'a Collection,
     places: Range<usize>,
@@ -112,7 +115,7 @@ pub(crate) fn count<'a>(
     Ok(consumers.filter_map(count_of).collect())
 }
 
-/// The consumers of a whole part, which the node may know.
+/// The counts of a part, from the cache if possible.
 fn consumers_of(
     stream: &Collection,
     part: Range<usize>,
@@ -139,7 +142,7 @@ fn count_part(stream: &Collection, part: Range<usize>) -> Result<Counts, Reply> 
     for one in stream.range(part) {
         *counts.entry(xxh3_64(StreamMetadata::consumer(one).unwrap_or_default())).or_default() += 1;
     }
-    // The counts outlive the request, so they must be complete.
+    // Iteration ends early once the budget is exhausted, and incomplete counts must not be cached.
     budget::check()?;
     Ok(counts)
 }

@@ -1,7 +1,7 @@
-//! Values in the format in which Redis stores them, for DUMP and RESTORE.
+//! Values in the RDB format of Redis, for DUMP and RESTORE, and for FUNCTION DUMP and RESTORE.
 //!
-//! Larder writes the oldest form of a type that keeps the whole value, and reads all that Redis 5
-//! and later releases write, and Valkey. A payload ends with the version of the format and a
+//! Larder writes the oldest encoding of a type that keeps the whole value. It reads the encodings
+//! of Redis 5 and later releases, and of Valkey. A payload ends with the RDB version and a
 //! checksum.
 
 mod packed;
@@ -17,18 +17,20 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The version that Larder writes: usually, for a stream that counts its removed entries, and for a
-/// hash with fields that expire.
+/// The RDB version that Larder usually writes.
 const VERSION: u16 = 9;
+/// The version for a stream that counts its removed entries.
 const STREAM_2_VERSION: u16 = 10;
+/// The version for a hash with fields that expire.
 const EXPIRING_VERSION: u16 = 12;
-/// The version of a payload that some releases of Redis would misread, and so must all refuse. See
-/// [`packed::is_ambiguous`].
+/// A version that every Redis refuses. It marks a payload that some releases of Redis would
+/// misread. See [`packed::is_ambiguous`].
 const ONLY_LARDER: u16 = 0x4c00;
 /// The latest version that Larder reads, and that of Valkey 9.
 const LATEST: u16 = 14;
 const VALKEY: u16 = 80;
 
+// The type byte with which a payload begins: `RDB_TYPE_*` in Redis's `rdb.h`.
 const STRING: u8 = 0;
 const LIST: u8 = 1;
 const SET: u8 = 2;
@@ -61,28 +63,30 @@ const FUNCTION: u8 = 245;
 pub(crate) enum Value {
     String(Bytes),
     Hash(Vec<(Bytes, Bytes)>),
-    /// A hash with fields that expire, by the date.
+    /// A hash with fields that expire: each name and value, and the expiry as wall-clock time.
     ExpiringHash(Vec<(Bytes, Bytes, Option<UnixMillis>)>),
     List(Vec<Bytes>),
     Set(Vec<Bytes>),
     SortedSet(Vec<(Bytes, Score)>),
-    /// The elements of a stream, with its marks.
+    /// The elements of a stream as the state keeps them: the stream metadata, then the entries.
     Stream(Vec<Bytes>),
 }
 
-/// What the parts of a payload may take in memory. A few bytes can be compressed from many.
+/// The most memory of a decoded value. A small compressed payload can expand to far more.
 const MAX_BYTES: usize = LARGEST_VALUE_BYTES + 64 * 1024;
 
 /// All libraries in the payload of FUNCTION RESTORE may take this much.
 const MAX_FUNCTIONS_BYTES: usize = 2 * MAX_VALUE_BYTES;
-/// The checksum of so many bytes counts as a step.
+/// Checksumming this many bytes counts as one step of the request's budget.
 pub(crate) const CHECKSUM_STEP_BYTES: usize = 32;
 
-/// Reads a payload from its beginning, and counts the memory that is left for its parts. `None`
-/// where it is damaged, or takes too much.
+/// A cursor in a payload, which also limits the memory of the decoded value. Its methods return
+/// `None` if the payload is damaged, or exceeds that limit or the request's budget.
 struct Reader<'a> {
     rest: &'a [u8],
+    /// The bytes that the decoded value may still take.
     room: usize,
+    /// Whether an allocation has exceeded `room`.
     is_full: bool,
 }
 
@@ -127,7 +131,8 @@ impl<'a> Reader<'a> {
         self.array().map(|[byte]| byte)
     }
 
-    /// A length, or the kind of a string that is stored in another way.
+    /// Reads an RDB length. `Err` is not a failure: it has the special encoding of a string
+    /// instead, which is an integer of 8, 16 or 32 bits (0 to 2), or LZF (3).
     fn length(&mut self) -> Option<Result<usize, u8>> {
         let first = self.byte()?;
         let low = usize::from(first & 63);
@@ -145,7 +150,7 @@ impl<'a> Reader<'a> {
         self.length()?.ok().map(|number| number as u64)
     }
 
-    /// How many parts follow. Each has a byte or more.
+    /// Reads a number of items. Each item has at least one byte, which bounds the number.
     fn count(&mut self) -> Option<usize> {
         self.length()?.ok().filter(|count| *count <= self.rest.len())
     }
@@ -190,6 +195,7 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Reads a number of items, and then `each` strings for every item.
     fn strings(&mut self, each: usize) -> Option<Vec<Bytes>> {
         let count = self.count()?.checked_mul(each)?;
         (0..count).map(|_| self.string()).collect()
@@ -198,6 +204,7 @@ impl<'a> Reader<'a> {
     /// A score that is written as text.
     fn text_score(&mut self) -> Option<Score> {
         Score::new(match self.byte()? {
+            // NaN.
             253 => return None,
             254 => f64::INFINITY,
             255 => f64::NEG_INFINITY,
@@ -257,7 +264,7 @@ fn seal(mut payload: Vec<u8>, version: u16) -> Bytes {
     payload.into()
 }
 
-/// What a payload has before its end, if that is right.
+/// Verifies and strips the version and the checksum.
 fn unseal(payload: &[u8]) -> Option<&[u8]> {
     let (sealed, sum) = payload.split_last_chunk()?;
     let (content, version) = sealed.split_last_chunk()?;
@@ -290,7 +297,7 @@ pub(crate) fn encode(value: &Value) -> Bytes {
             out.0.extend_from_slice(&first.0.to_le_bytes());
             out.length(fields.len() as u64);
             for (name, value, expires) in fields {
-                // Counts from the first one. 0 stands for a field that does not expire.
+                // An offset from the earliest expiry, plus 1. 0 means that the field has no TTL.
                 let later = expires.map_or(0, |at| at.0.saturating_sub(first.0).saturating_add(1));
                 out.length(later.unsigned_abs());
                 out.strings([name, value].into_iter());
@@ -353,7 +360,7 @@ impl Value {
     }
 }
 
-/// The date when a field expires, of which the first ones stand for none.
+/// The expiry time of a field. 0 and negative numbers mean that it has no TTL.
 fn date(ms: i64) -> Option<UnixMillis> {
     (ms > 0).then_some(UnixMillis(ms))
 }
@@ -363,6 +370,7 @@ fn pairs(all: Vec<Bytes>) -> Option<Vec<(Bytes, Bytes)>> {
     pairs.1.is_empty().then(|| pairs.0.iter().cloned().map(Into::into).collect())
 }
 
+/// A sorted set from alternating members and scores.
 fn scored(all: Vec<Bytes>) -> Option<Value> {
     let score = |text: &Bytes| Score::new(std::str::from_utf8(text).ok()?.parse().ok()?);
     let members = pairs(all)?.into_iter().map(|(member, text)| Some((member, score(&text)?)));
@@ -431,6 +439,7 @@ fn value(reader: &mut Reader<'_>) -> Option<Value> {
         LIST_OF_LISTPACKS => {
             let mut all = Vec::new();
             for _ in 0..reader.count()? {
+                // A quicklist node is one plain element (1), or a listpack (2).
                 match reader.number()? {
                     1 => all.push(reader.string()?),
                     2 => all.extend(reader.packed(listpack)?),

@@ -14,14 +14,15 @@ use crate::{
 
 pub(crate) const STREAM: ValueType = ValueType::Stream;
 
-/// An entry takes longer than an element, because the reply has each of its fields.
+/// The budget steps of an entry in a reply. It costs more than an element, because each field is
+/// copied.
 pub(crate) const ENTRY_STEPS: usize = 8;
 
 fn invalid_id() -> Reply {
     Reply::error("ERR Invalid stream ID specified as stream command argument")
 }
 
-/// Parses an ID. If it has only the time, `number` is the rest.
+/// Parses an ID. `number` is the default sequence number, for an ID that has only the time.
 pub(crate) fn id(text: &[u8], number: u64) -> Result<EntryId, Reply> {
     let text = std::str::from_utf8(text).map_err(|_| invalid_id())?;
     let parsed = match text.split_once('-') {
@@ -31,7 +32,8 @@ pub(crate) fn id(text: &[u8], number: u64) -> Result<EntryId, Reply> {
     parsed.map_err(|_| invalid_id())
 }
 
-/// A bound of a range. The first one includes its ID, and the end does not.
+/// Parses a bound of XRANGE into a bound of a half-open range: the start is inclusive, and the end
+/// exclusive. `None` is an end without a limit.
 pub(crate) fn bound(text: &[u8], is_end: bool) -> Result<Option<EntryId>, Reply> {
     let (text, is_excluded) = match text {
         b"-" => return Ok(Some(EntryId::default())),
@@ -82,7 +84,8 @@ pub(crate) fn last(stream: &Collection) -> EntryId {
     }
 }
 
-/// An entry as a reply. It counts its steps, and is empty if the request must end.
+/// An entry as a reply. Counts against the request's budget, and returns null once that is
+/// exhausted.
 pub(crate) fn entry(entry: &[u8]) -> Reply {
     if budget::step(ENTRY_STEPS + entry.len() / 64).is_err() {
         return Reply::Null;
@@ -93,8 +96,8 @@ pub(crate) fn entry(entry: &[u8]) -> Reply {
     Reply::Array(vec![Reply::bulk(EntryId::of(entry).to_string()), fields])
 }
 
-/// An entry as a reply. `capacity` has the bytes that all entries may take. `None` if there is too
-/// little.
+/// The entry at index `at` as a reply, whose bytes are deducted from `capacity`. `None` if they do
+/// not fit.
 pub(crate) fn entry_within(stream: &Collection, at: usize, capacity: &mut usize) -> Option<Reply> {
     let entry = entry(stream.at(at)?);
     *capacity = capacity.checked_sub(entry.value_bytes())?;

@@ -1,6 +1,11 @@
-//! Changes of streams: of their [`StreamMetadata`]s, and of entries that go.
+//! Changes the metadata of a stream, and deletes its entries.
 //!
-//! A write copies the nodes that it shares with a frozen stream, so that is dropped first.
+//! A stream is one list of elements: first the sorted *marks*, then the entries. A mark is an
+//! encoded [`StreamMetadata`]: the last ID, a group, a consumer or a pending entry. So each change
+//! is a splice of that list.
+//!
+//! A write must copy the tree nodes that a frozen copy of the stream shares. So the functions that
+//! own such a copy drop it before they write.
 
 use std::ops::Range;
 
@@ -17,7 +22,8 @@ use crate::{
     state::{Edit, EntryId, Operation, Removed, StreamMetadata, compare_marks},
 };
 
-/// New marks of a stream, and those that go.
+/// Changes of marks that are not written yet: each mark, with `true` to set it or `false` to remove
+/// it.
 #[derive(Default)]
 pub(crate) struct MetadataChanges(Vec<(Bytes, bool)>);
 
@@ -31,7 +37,7 @@ impl MetadataChanges {
         self.0.push((mark.element(), false));
     }
 
-    /// Writes them to the stream. The last change of a mark counts.
+    /// Writes the changes to the stream. If a mark has several changes, the last one counts.
     pub(crate) fn write(
         mut self,
         txn: &mut CheckedTxn<'_>,
@@ -40,10 +46,12 @@ impl MetadataChanges {
     ) -> Result<(), Reply> {
         let order = |(one, _): &(Bytes, _), (other, _): &(Bytes, _)| compare_marks(one, other);
         budget::sort_by(&mut self.0, |(mark, _)| mark.len(), order)?;
-        // From the last place on, so that the others stay where they are. Neighbours share an
-        // operation. If there are many, so do those with a few marks between them, because a
-        // transaction has a limit.
+        // Splice from the end, so that lower indexes stay valid. Neighbouring changes share a
+        // splice. A transaction has a limit of operations, so with many changes a splice also spans
+        // up to `between` unchanged marks.
         let between = if self.0.len() > 1000 { 2 } else { 0 };
+        // The current splice replaces `places` with `marks`, which are in reverse order. `after` is
+        // the previous change, which overrides earlier changes of the same mark.
         let (mut places, mut marks, mut after) = (0..0, Vec::new(), None);
         let mut splices = Vec::new();
         for (element, stays) in self.0.iter().rev() {
@@ -72,7 +80,7 @@ impl MetadataChanges {
     }
 }
 
-/// Replaces neighbouring elements of a stream. The new ones are given from the last one on.
+/// Replaces the elements at the indexes `places`. `elements` are in reverse order.
 pub(crate) fn splice(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -87,7 +95,7 @@ pub(crate) fn splice(
     write(txn, Operation::Edit { key: key.clone(), value_type: STREAM, edit })
 }
 
-/// Sets the ID that new entries must exceed, and the numbers of those that have gone.
+/// Sets the ID that new entries must exceed, and the counters of removed entries.
 pub(crate) fn set_last(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -99,7 +107,8 @@ pub(crate) fn set_last(
     splice(txn, key, 0..usize::from(known), vec![removed.mark(last)])
 }
 
-/// Deletes neighbouring entries. The stream keeps their number, and the ID of its last entry.
+/// Deletes the entries at the indexes `places`, and updates the mark with the last ID and the
+/// counters. As in Redis, trimming (`is_trimmed`) does not raise the highest deleted ID.
 pub(crate) fn delete_entries(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
@@ -116,7 +125,7 @@ pub(crate) fn delete_entries(
     let last = last(&stream);
     let (mark, known) = (removed.mark(last), stream.find_mark(&StreamMetadata::Last(last)).is_ok());
     drop(stream);
-    // The mark is the first element. One change is enough if the entries follow it.
+    // That mark is the first element. One splice is enough if the entries follow it directly.
     let mut end = usize::from(known);
     if places.start == end {
         end = places.end;

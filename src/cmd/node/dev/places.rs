@@ -1,6 +1,7 @@
-//! The place of each node: its shard and its name, from which its ports and directory follow.
+//! Identifies each node of `larder dev` by its shard and its name (`NodeName`, also called its
+//! *place*), and derives its ports and its data directory from them.
 //!
-//! A place does not depend on the number of nodes or shards, so a data directory can grow.
+//! Neither depends on the number of nodes or shards, so a later run can add some to the same data.
 
 use std::{fmt, fs, path::Path};
 
@@ -32,7 +33,7 @@ impl NodeName {
         }
     }
 
-    /// How people type it after a command.
+    /// The words that name this node after `stop` or `start`.
     pub(super) fn typed(self) -> String {
         match self.shard {
             0 => self.name.to_string(),
@@ -66,6 +67,7 @@ pub(super) fn all(args: &DevArgs) -> impl Iterator<Item = NodeName> {
 /// # Errors
 /// [`Failure::Usage`] with the flag to change.
 pub(super) fn check(args: &DevArgs) -> Result<(), Failure> {
+    // A node's last port, that of Redis Cluster, is 4 above its client port.
     let highest = all(args).last().map_or(0, NodeName::port_offset) + 4;
     if args.base_port.checked_add(highest).is_none() {
         return Err(Failure::Usage(format!(

@@ -7,7 +7,7 @@ use crate::{
     kubernetes::{ApiError, Desired, leaving},
 };
 
-/// The desired number of pods, as far as known.
+/// The desired number of pods with its source, or the error of reading it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Known {
     /// According to the Kubernetes API.
@@ -19,19 +19,19 @@ pub(super) enum Known {
 }
 
 impl Known {
-    /// Whether this is the present number, and not that of a file, which may be old.
+    /// Whether the Kubernetes API has returned the number. The scale file may be outdated.
     pub(super) fn is_current(&self) -> bool {
         matches!(self, Self::Api(Ok(_)))
     }
 
-    /// Whether this pod may be stopping although another one is down. An update does not look at
-    /// the others. In all other cases an operator has chosen this pod, or a disruption budget
-    /// protects the others.
+    /// Whether the hook must check that the quorum survives without this pod. False only if the API
+    /// reports that no rolling update runs: an operator has then chosen this pod, or a disruption
+    /// budget protects the quorum. A rolling update ignores whether other pods are down.
     pub(super) fn may_be_needed(&self) -> bool {
         !matches!(self, Self::Api(Ok(Desired { updating: false, .. })))
     }
 
-    /// Whether the API server gave no answer. A refusal is one.
+    /// Whether the API server was unreachable. A denied request does not count.
     pub(super) fn has_failed(&self) -> bool {
         matches!(self, Self::Api(Err(ApiError::Unreachable(_))))
     }
@@ -42,10 +42,11 @@ impl Known {
 pub(super) enum Decision {
     /// Its member leaves the cluster.
     Leave,
-    /// It returns, and the other pods go on meanwhile. They may need it until another one is back.
+    /// The pod restarts while the other pods keep running. It may have to wait until they have a
+    /// quorum without it.
     Restart,
-    /// It may return, and no other pod needs it meanwhile: all of them stop, or Kubernetes only
-    /// replaces pods while all are available, as for a DaemonSet.
+    /// The pod stays a member, and stops without waiting. Either all pods stop, or Kubernetes
+    /// replaces pods only while all are available, as for a DaemonSet.
     Stop,
 }
 

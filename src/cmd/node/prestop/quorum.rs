@@ -1,12 +1,13 @@
-//! Whether the other nodes need this one.
+//! Checks whether the cluster keeps its quorum if this node stops.
 //!
 //! Kubernetes replaces the pods of a StatefulSet one by one, but it does not care whether another
 //! pod is down already. If this node stopped then, the voters that are left might be no majority:
 //! no write would succeed until a pod is back, and a new pod with a wrong image never comes back.
 //! So a pod that is to be replaced serves on until the others can do without it.
 //!
-//! Another voter counts if it is ready, is the same member as before, and has the log of a moment
-//! ago. A pod without a volume returns as a new member, which has no vote at first.
+//! Another voter counts if it is ready, still has its Raft id, and has every entry that was
+//! committed at the previous check. A pod without a volume returns as a new member, which has no
+//! vote at first.
 //!
 //! # Not here
 //! How long to wait, and whether the other pods stop too (`prestop`).
@@ -23,17 +24,18 @@ use crate::{
 
 /// How long another node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this long without a leader, this node helps nobody. An election takes less.
+/// Once this node has not been ready for this long, it helps nobody and may stop. An election takes
+/// less time.
 const USELESS_AFTER: Duration = Duration::from_secs(30);
 
-/// Looks at the voters of this node's cluster again and again.
+/// The repeated check of the other voters, with what it remembers between two checks.
 pub(super) struct Quorum<'a> {
     /// Asks only this node.
     client: &'a Client,
     endpoint: &'a Endpoint,
     /// Since when this node has not been ready.
     unready_since: Option<Instant>,
-    /// What was committed at the last look.
+    /// This node's commit index at the previous check.
     committed: Option<u64>,
 }
 
@@ -42,7 +44,8 @@ impl<'a> Quorum<'a> {
         Self { client, endpoint, unready_since: None, committed: None }
     }
 
-    /// Why the others need this node now. `None` if it may stop, also because it is broken itself.
+    /// Why the other voters have no quorum without this node. `None` if this node may stop, also
+    /// because it is no voter, is unreachable, or has not been ready for long.
     pub(super) async fn needs_this_node(&mut self) -> Option<String> {
         let me = self.client.status(self.endpoint).await.ok()?;
         if me.ready {
@@ -64,7 +67,7 @@ impl<'a> Quorum<'a> {
         missing(&join_all(asked).await)
     }
 
-    /// Fails with the reason why this voter does not count.
+    /// Checks that another voter counts toward the quorum. The error says why it does not.
     async fn ask(&self, member: &Member, committed: u64) -> Result<(), String> {
         let wrong = |why: &str| Err(format!("node {} {why}", member.node.name));
         let Ok(endpoint) = member.client_address.parse() else {

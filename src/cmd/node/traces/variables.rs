@@ -14,7 +14,7 @@ use crate::cmd::transfer::import::percent_decoded;
 
 /// The time limit of an export in milliseconds, unless a variable has one.
 const EXPORT_TIMEOUT_MS: u32 = 10_000;
-/// The most spans in the queue or in a batch. The SDK allocates their room at once.
+/// The most spans in the queue or in a batch. The SDK allocates their memory in advance.
 const MAX_SPANS: u64 = 65_536;
 
 /// An empty variable counts as an unset one.
@@ -32,6 +32,7 @@ pub(super) fn is_true(value: Option<String>) -> bool {
     value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
+/// Whether the variables ask for the export of traces. Fails for an unsupported exporter.
 pub(super) fn is_wanted() -> Result<bool, String> {
     if is_true(variable("OTEL_SDK_DISABLED")) {
         return Ok(false);
@@ -89,7 +90,8 @@ fn number(name: &str) -> Option<u32> {
     variable(name)?.parse().ok()
 }
 
-/// The time limit of an export. In each variable, 0 means none.
+/// The timeout of an export: the lower of the exporter's and the batch processor's. In each
+/// variable, 0 means no limit.
 pub(super) fn export_timeout() -> Duration {
     let of_exporter = number("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT")
         .or_else(|| number("OTEL_EXPORTER_OTLP_TIMEOUT"))
@@ -133,7 +135,8 @@ pub(super) fn headers(user: Option<&str>) -> HeaderMap {
     headers
 }
 
-/// A warning for each variable that is ignored. It has no value, which may be a secret.
+/// A warning for each variable that is ignored. The warning omits the variable's value, which may
+/// be a secret.
 pub(super) fn warnings() -> Vec<String> {
     let warning = |name: String| {
         let advice = advice(name.strip_prefix("OTEL_")?, &variable(&name)?.to_lowercase())?;
@@ -142,6 +145,8 @@ pub(super) fn warnings() -> Vec<String> {
     env::vars_os().filter_map(|(name, _)| warning(name.into_string().ok()?)).collect()
 }
 
+/// The warning's text for the variable `OTEL_{name}`; `None` if its value is valid, or is not
+/// checked here.
 fn advice(name: &str, value: &str) -> Option<&'static str> {
     let of_exporter = name.strip_prefix("EXPORTER_OTLP_");
     let name = of_exporter.map_or(name, |name| name.trim_start_matches("TRACES_"));

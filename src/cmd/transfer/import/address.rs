@@ -1,4 +1,5 @@
-//! The address of the source, with its password, which no message and no list of processes shows.
+//! Parses the `redis://` URL of a server, and makes connectors for it. Keeps the URL's password out
+//! of messages and out of the process list.
 
 use std::{
     convert::Infallible, env, fmt, os::unix::process::CommandExt, path::Path, process, str::FromStr,
@@ -10,12 +11,12 @@ use crate::{
     net::{Connector, DialTls, HostPort},
 };
 
-/// The variable with the whole address.
+/// The environment variable that may hold the source's URL.
 pub(crate) const VARIABLE: &str = "LARDER_IMPORT_SOURCE";
 
 const DEFAULT_PORT: u16 = 6379;
 
-/// What to write, for messages.
+/// The advice in the error for a malformed URL.
 const FORMAT: &str = "write redis://USER:PASSWORD@HOST:6379/0, of which only the host is needed";
 
 const RDB_FILE: &str =
@@ -52,26 +53,26 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Reaches the server. If it speaks TLS, an authority in `authorities` must have signed its
-    /// certificate. Without that file, the authorities of this machine count.
+    /// A connector for the server. With TLS, a CA in the file `authorities` must have signed the
+    /// server's certificate. Without that file, the host's CAs count.
     pub(crate) fn connector(&self, authorities: Option<&Path>) -> Result<Connector, Failure> {
         self.connector_to(&self.server.host, authorities)
     }
 
-    /// Reaches this server, or another node of its Redis Cluster. Nodes that announce only IP
-    /// addresses share a certificate with the name of the cluster.
+    /// A connector for this server, or for another node of its Redis Cluster.
     pub(crate) fn connector_of_node(&self, server: HostPort) -> Result<Connector, Failure> {
         let certified = self.certified_name(&server.host).to_owned();
         Self { server, ..self.clone() }.connector_to(&certified, None)
     }
 
-    /// The name in the certificate of a node of this server's Redis Cluster.
+    /// The name to expect in the certificate of the Redis Cluster node at `host`. Nodes that
+    /// announce only IP addresses share a certificate with the name of the cluster.
     pub(super) fn certified_name<'a>(&'a self, host: &'a str) -> &'a str {
         let is_ip = |host: &str| host.parse::<std::net::IpAddr>().is_ok();
         if is_ip(host) && !is_ip(&self.server.host) { &self.server.host } else { host }
     }
 
-    /// Reaches a server whose certificate has the name `certified`.
+    /// A connector for the server, whose certificate must have the name `certified`.
     pub(super) fn connector_to(
         &self,
         certified: &str,
@@ -90,20 +91,21 @@ impl fmt::Debug for Address {
 }
 
 impl SourceAddress {
-    /// Parses the address. A password in the variable counts if the address has none.
+    /// Parses the source of an import. If the URL has no password, `LARDER_IMPORT_PASSWORD` gives
+    /// it.
     pub(super) fn parse(&self) -> Result<Address, Failure> {
         let password = env::var(IMPORT_PASSWORD).ok().filter(|password| !password.is_empty());
         parse(&self.0, password)
             .map_err(|why| Failure::Usage(format!("the address of the source is wrong: {why}")))
     }
 
-    /// Parses the address of another server than the source of an import.
+    /// Parses a URL without looking at `LARDER_IMPORT_PASSWORD`.
     pub(crate) fn parse_alone(&self) -> Result<Address, Failure> {
         parse(&self.0, None).map_err(|why| Failure::Usage(format!("the URL is wrong: {why}")))
     }
 
-    /// Takes an address with a password out of the arguments, which anyone on the machine can list.
-    /// This program starts once more, with the address in a variable. The process id stays.
+    /// Removes a URL with a password from the arguments, which anyone on the host can list. To do
+    /// so, executes this program again with the URL in the environment variable `variable`.
     pub(crate) fn hide(&self, variable: &str) {
         let mut arguments = env::args_os();
         let name = arguments.next();
@@ -149,7 +151,7 @@ fn parse(text: &str, default_password: Option<String>) -> Result<Address, String
         Some((user, "")) if default_password.is_some() => {
             (Some(percent_decoded(user)), default_password)
         }
-        // As redis-cli reads it.
+        // A single word before the `@` is the password, as in redis-cli.
         Some((password, "")) => (None, Some(percent_decoded(password))),
         Some((user, password)) => (Some(percent_decoded(user)), Some(percent_decoded(password))),
     };

@@ -19,34 +19,35 @@ use tokio::{
 
 use super::source::{Link, Reply, Source, Trouble};
 
-/// The most changed keys that wait. Beyond it, comparing all keys is quicker.
+/// The most changed keys that may wait. Beyond that, comparing all keys is quicker.
 const MOST: usize = 1_000_000;
-/// How often to ask a silent source whether it is still there.
+/// After this time without a message, the source gets a PING. If a PING is unanswered by then, the
+/// subscription fails.
 const SILENCE: Duration = Duration::from_secs(20);
 
-/// The changed keys of the source. The subscriptions end with this value.
+/// The changed keys of the source. Dropping this value ends the subscriptions.
 #[derive(Default)]
 pub(super) struct Changes {
     state: Arc<State>,
-    /// One for each primary.
+    /// Sends barriers to the task of each primary.
     barriers: Vec<mpsc::UnboundedSender<Barrier>>,
     tasks: JoinSet<()>,
 }
 
-/// Called once all earlier changes have arrived.
+/// A request to signal once all changes that a primary has made so far have arrived.
 type Barrier = oneshot::Sender<()>;
 
 #[derive(Default)]
 struct State {
     changed: Mutex<Changed>,
-    /// After new keys, and at the end.
+    /// Notified when a key is added, and when a subscription ends.
     news: Notify,
 }
 
 #[derive(Default)]
 struct Changed {
     keys: HashSet<Bytes>,
-    /// Why some may be missing.
+    /// Set once a subscription has ended, so that changes may be missing: the reason.
     lost: Option<String>,
 }
 
@@ -58,7 +59,7 @@ impl State {
 
 impl Changes {
     /// Subscribes to one primary's changes of keys with this prefix. All changes from now on are
-    /// reported, if the primary is set to do so.
+    /// reported, if the primary has keyspace notifications enabled.
     pub(super) async fn subscribe(
         &mut self,
         source: &Source,
@@ -69,6 +70,7 @@ impl Changes {
         let Reply::Array(3) = link.ask(&[b"PSUBSCRIBE", channels.as_bytes()]).await? else {
             return Err(link.unexpected("PSUBSCRIBE"));
         };
+        // Skip the three elements of the confirmation.
         for _ in 0..3 {
             link.reply().await?;
         }
@@ -116,16 +118,18 @@ impl Changes {
     }
 }
 
-/// Collects keys until there are too many.
+/// Collects the changed keys of one primary, and answers the barriers from `asked`. Returns `Ok`
+/// only if too many keys wait.
 async fn listen(
     mut link: Link,
     state: &State,
     mut asked: mpsc::UnboundedReceiver<Barrier>,
     prefix: &[u8],
 ) -> Result<(), Trouble> {
-    // Each PING without a reply, and who waits for it. The reply comes after all earlier changes.
+    // The unanswered PINGs, each with its barrier, if any. A PONG comes after all earlier changes.
     let mut pings: VecDeque<Option<Barrier>> = VecDeque::new();
     loop {
+        // `Err` is no error here, but a new barrier.
         let next = async {
             tokio::select! {
                 Some(barrier) = asked.recv() => Err(barrier),
@@ -140,6 +144,7 @@ async fn listen(
             Err(_) if !pings.is_empty() => {
                 return Err(Trouble::Source(format!("the source is silent for {SILENCE:?}")));
             }
+            // A new barrier, or silence without an unanswered PING.
             silent => {
                 link.send(&[b"PING"]);
                 pings.push_back(silent.ok().and_then(Result::err));

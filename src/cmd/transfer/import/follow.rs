@@ -1,8 +1,9 @@
-//! Copies all keys, follows the changes of the source, and compares everything again at the end.
+//! `import --follow`: copies all keys, applies the source's changes until Ctrl-C, and then compares
+//! everything once more (the *last comparison*).
 //!
-//! Each database has connections of its own. Only one at a time reads values and writes them, so
-//! several databases take no more memory than one, and none uses the free memory that another one
-//! counts on.
+//! Each database is a job with connections of its own. Only one job at a time reads values and
+//! writes them. So several databases take no more memory in this process than one, and no job uses
+//! the free memory in Larder that another one counts on.
 
 use std::{cell::Cell, time::Duration};
 
@@ -24,21 +25,23 @@ use crate::cmd::{
     signals::{Signals, ended_by},
 };
 
-/// Pause before the next connection to a source that is away.
+/// The pause before reconnecting to the source.
 const AGAIN: Duration = Duration::from_secs(1);
 
 const FOLLOWING: &str = "Following the source: stop its writers, then press Ctrl-C (or send \
                          SIGINT) for the last comparison";
 
-/// How far the import is.
+/// The state that all jobs share.
 #[derive(Default)]
 struct Stage {
-    /// The databases whose keys are not all copied. Without any, Ctrl-C begins the last comparison.
+    /// The number of jobs that are still copying all keys. Only at 0 does Ctrl-C begin the last
+    /// comparison; otherwise it aborts the import.
     copying: Cell<usize>,
     /// Whether the last comparison is wanted.
     is_ending: Cell<bool>,
+    /// Wakes the jobs when `is_ending` is set.
     end: Notify,
-    /// Held while a database copies keys. It has the keyspace of the last one.
+    /// Held while a job copies keys. Contains the keyspace of the job that held it last.
     writer: Mutex<String>,
     notifications: Notifications,
 }
@@ -53,7 +56,8 @@ impl Stage {
         }
     }
 
-    /// Waits until no other database copies keys.
+    /// Waits until no other job copies keys. If another job has written since, `target` must ask
+    /// for its free memory again, because databases may share it.
     async fn lock_writer(&self, job: &Job<'_>, target: &mut Target) -> MutexGuard<'_, String> {
         let mut last = self.writer.lock().await;
         if *last != job.keyspace {
@@ -64,8 +68,8 @@ impl Stage {
     }
 }
 
-/// Follows the source until Ctrl-C, and returns the result of the last comparison for each job. A
-/// job whose keyspace is full ends alone.
+/// Follows the source until Ctrl-C, and returns the result of the last comparison for each job.
+/// With `--all`, a full keyspace ends only its own job.
 pub(super) async fn follow(
     jobs: &[Job<'_>],
     printer: Printer,
@@ -78,6 +82,7 @@ pub(super) async fn follow(
             tokio::select! {
                 result = &mut work => break result,
                 signal = signals.next() => {
+                    // Another signal, an early Ctrl-C, or a second one aborts the import.
                     let may_end = signal == Signal::INT && stage.copying.get() == 0;
                     if !may_end || stage.is_ending.replace(true) {
                         break Err(ended_by(signal.as_raw()));
@@ -91,7 +96,8 @@ pub(super) async fn follow(
     result
 }
 
-/// The inner error is that of a full keyspace.
+/// Runs one job. The inner error is a full keyspace, which lets the other jobs go on. The outer
+/// error ends the import.
 async fn until_full(job: &Job<'_>, stage: &Stage) -> Result<Result<Report, Failure>, Failure> {
     let mut is_following = false;
     match keep_going(job, stage, &mut is_following).await {
@@ -106,7 +112,8 @@ async fn until_full(job: &Job<'_>, stage: &Stage) -> Result<Result<Report, Failu
     }
 }
 
-/// Begins again after each broken connection to the source, until it is away for too long.
+/// Runs a job, and starts it again whenever the source fails, until the source has been failing for
+/// `job.patience`. `is_following` says whether the job has copied all keys.
 async fn keep_going(
     job: &Job<'_>,
     stage: &Stage,
@@ -122,10 +129,11 @@ async fn keep_going(
             Err(Trouble::Final(failure)) => return Err(failure),
             Ok(report) => return Ok(report),
         };
-        // A connection that held for a while was a good one.
+        // After an attempt that copied all keys or lasted long, a new outage begins.
         if *is_following || begun.elapsed() > job.patience {
             away_since = None;
         }
+        // Changes may be lost, so the job counts as copying again.
         stage.copying.set(stage.copying.get() + usize::from(*is_following));
         *is_following = false;
         if away_since.get_or_insert_with(Instant::now).elapsed() > job.patience {
@@ -136,7 +144,8 @@ async fn keep_going(
     }
 }
 
-/// Copies, follows and compares, on one connection to each primary.
+/// One attempt at a job: subscribes to changes, copies all keys, applies changes until Ctrl-C, and
+/// makes the last comparison.
 async fn once(
     job: &Job<'_>,
     stage: &Stage,
@@ -151,6 +160,7 @@ async fn once(
     }
     let mut transfer = job.transfer(primaries, target, None);
     transfer.everything(Some(&changes)).await?;
+    // Clears the progress line.
     transfer.progress = None;
     drop(writer);
     if job.printer.is_json() {

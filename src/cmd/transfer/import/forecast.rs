@@ -12,18 +12,19 @@ use crate::{
     state::{DEFAULT_KEYSPACE_NAME, LimitsInfo, ValueSize},
 };
 
-/// More than the outcomes of the import's own session take.
+/// An upper bound of the memory that the import's own session takes in the cluster.
 const SESSION_BYTES: u64 = 256 * 1024;
 
-/// The keys of all databases so far.
+/// Sums up the memory that the keys of all databases so far would take.
 pub(super) struct Forecast {
     limits: Limits,
     feature_level: u32,
-    /// The keyspace of the next keys.
+    /// The capacity of the current keyspace, to which `add` counts keys.
     capacity: Capacity,
-    /// Their counted bytes by shard, and by the keyspace whose max memory applies.
+    /// The counted bytes of all keys so far: by the keyspace whose max memory applies, then by
+    /// shard.
     planned: BTreeMap<String, BTreeMap<u32, u64>>,
-    /// Their counted and their allocated bytes, by shard.
+    /// The counted bytes and the allocated bytes of all keys so far, by shard.
     usage: BTreeMap<u32, (u64, u64)>,
 }
 
@@ -33,8 +34,8 @@ impl Forecast {
         Self { limits, feature_level, capacity, planned, usage }
     }
 
-    /// Changes to the keyspace of the next keys. Returns the bytes that the earlier keys leave
-    /// free there; `None` if it has no cap.
+    /// Makes this keyspace the current one. Returns the bytes that the earlier keys leave free
+    /// there; `None` if it has no max memory.
     pub(super) fn enter(&mut self, capacity: Capacity) -> Option<u64> {
         self.capacity = capacity;
         let left = |share| self.free(share).saturating_sub(self.needed(share));
@@ -70,13 +71,14 @@ impl Forecast {
         ))
     }
 
+    /// The counted bytes so far that fall under the current keyspace's max memory on this shard.
     fn needed(&self, share: &Share) -> u64 {
         let planned = self.planned.get(&self.capacity.owner);
         planned.and_then(|planned| planned.get(&share.shard)).copied().unwrap_or(0)
     }
 
-    /// The allocator's rounding of the new keys may lower the usable memory, at the cost of
-    /// "default".
+    /// The free bytes of the current keyspace on this shard. The allocator's rounding of the new
+    /// keys may lower the usable memory, and "default" then loses the difference.
     fn free(&self, share: &Share) -> u64 {
         let memory = |name: &str| {
             let part = self.limits.memory.iter().find(|(part, _)| part == name);

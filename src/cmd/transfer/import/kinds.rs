@@ -1,4 +1,5 @@
-//! The types of Redis that Larder has.
+//! The Redis types that `import` can copy: how to read a value of each, convert it, and compare it
+//! with the value in Larder.
 //!
 //! Another type needs a line in [`KINDS`], once [`AnyValue`] has it.
 
@@ -13,8 +14,8 @@ use crate::{
     state::{LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Score},
 };
 
-/// The most bytes of a list, a set or a sorted set, with what each element takes besides. Redis
-/// sends it at once, and this process keeps it in memory.
+/// The most bytes of a collection. Redis sends it in one reply, and this process keeps it in
+/// memory.
 pub(super) const MAX_ELEMENTS_BYTES: usize = 256 * 1024 * 1024;
 const MAX_ELEMENTS: usize = MAX_ELEMENTS_BYTES / ELEMENT_OVERHEAD_BYTES;
 
@@ -24,11 +25,12 @@ pub(super) struct Kind {
     pub(super) name: &'static str,
     /// The command that returns the whole value, with [`KEY`] in place of the key.
     pub(super) read: &'static [&'static str],
-    /// The command that counts the parts of a value, and the most that Larder takes.
+    /// The command that counts the elements of a collection, and the most that an import takes.
     pub(super) count: Option<(&'static str, usize)>,
     /// The most bytes of a value.
     pub(super) most_bytes: usize,
-    /// Makes a value of the reply: of its texts, and of the arrays before their parts.
+    /// Converts the reply of `read` to a value. The reply is flat: the elements of each array
+    /// follow its `Reply::Array`.
     pub(super) pack: fn(Vec<Reply>) -> Result<AnyValue, Unfit>,
 }
 
@@ -85,7 +87,7 @@ static KINDS: [Kind; 6] = [
 ];
 
 impl Kind {
-    /// No value that fits takes so much memory in the source.
+    /// A value whose `MEMORY USAGE` in the source exceeds this size cannot fit.
     pub(super) fn suspicious_bytes(&self) -> usize {
         (8 * self.most_bytes).min(2 * MAX_ELEMENTS_BYTES)
     }
@@ -164,7 +166,7 @@ pub(super) fn is_same(one: &AnyValue, other: &AnyValue) -> bool {
     }
 }
 
-/// Compares hashes with fields that expire.
+/// Compares hashes with fields that expire. The score of a field is its TTL in milliseconds.
 fn has_same_fields(one: &[Element], other: &[Element]) -> bool {
     let by_name = |all: &[Element]| {
         let mut all = all.to_vec();

@@ -1,4 +1,4 @@
-//! What the source has besides the keys that an import copies.
+//! What the source has besides the keys that an import copies, according to its `INFO`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,11 +7,13 @@ use serde_json::{Value, json};
 use super::source::{Link, Reply, Trouble};
 use crate::cmd::output::count;
 
-/// Other databases, function libraries, and settings. A source that does not tell has none.
+/// The source's databases, function libraries and eviction policies. All are empty if the source
+/// refuses `INFO`. The caller removes the databases that it copies.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LeftOut {
     /// The number of keys in each database that has any.
     pub(super) databases: BTreeMap<u32, u64>,
+    /// The number of function libraries.
     libraries: u64,
     /// The eviction policies of the primaries.
     pub(super) policies: BTreeSet<String>,

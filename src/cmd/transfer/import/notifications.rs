@@ -12,18 +12,20 @@ use crate::{
 };
 
 const SETTING: &str = "notify-keyspace-events";
-/// Events by name, of all kinds: `A` stands for these.
+/// The event classes that the flag `A` stands for. The flag `E` selects the keyevent channels.
 const ALL: &str = "g$lshzxetd";
 /// How long restoring may take.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What was changed, on each primary.
+/// The primaries on which the import has changed the setting.
 #[derive(Default)]
 pub(super) struct Notifications(RefCell<BTreeMap<HostPort, Changed>>);
 
 struct Changed {
     source: Source,
+    /// The value to restore.
     before: String,
+    /// The value that the import has set.
     now: String,
 }
 
@@ -56,7 +58,8 @@ impl Notifications {
         }
         // The source may change the order of the letters.
         let now = current(link).await?.unwrap_or(now);
-        // After a restart of the source, the setting is as it was before the import.
+        // A restart of the source resets the setting, so it may be set twice. Keep the value from
+        // before the first time.
         let first = self.0.borrow_mut().remove(&server).map(|changed| changed.before);
         if first.is_none() {
             printer.note(&format!("set {SETTING} of {server} to AE until the import ends"));
@@ -77,6 +80,7 @@ impl Changed {
     async fn restore(self, printer: Printer) {
         let Self { source, before, now } = self;
         let server = &source.address.server;
+        // Returns false if another client has changed the setting.
         let restore = async {
             let mut link = source.connect().await?;
             if current(&mut link).await?.is_ok_and(|current| current != now) {

@@ -24,7 +24,7 @@ pub(super) struct Discovery {
     pub(super) seed: Source,
     /// Whether the keys of all primaries are wanted, not only those of `seed`.
     is_whole_cluster: bool,
-    /// The primaries that were found last. They name the others if `seed` has failed.
+    /// The primaries that were found last. If `seed` is unreachable, one of them is asked instead.
     known: RefCell<Vec<Source>>,
 }
 
@@ -34,6 +34,7 @@ pub(super) struct Primaries {
     pub(super) links: Vec<Link>,
     /// `None` unless a whole cluster is imported.
     slots: Option<SlotMap>,
+    /// When `keep_alive` last used the connections.
     pinged: Instant,
 }
 
@@ -51,7 +52,7 @@ impl Discovery {
         let slots = if self.is_whole_cluster { link.slot_map().await? } else { None };
         let mut links = Vec::new();
         match slots.as_ref().filter(|slots| slots.primaries.len() > 1) {
-            // The given address is enough, and may be the only one that leads there.
+            // With one primary, keep this connection: its announced address may be unreachable.
             None => links.push(link),
             Some(slots) => {
                 for primary in &slots.primaries {
@@ -65,6 +66,7 @@ impl Discovery {
         Ok(primaries)
     }
 
+    /// Connects to the seed, or else to the first known primary that is reachable.
     async fn any_node(&self) -> Result<Link, Trouble> {
         let mut link = self.seed.connect().await;
         let known = self.known.borrow().clone();
@@ -81,6 +83,7 @@ impl Discovery {
         let seed = &self.seed.address;
         let hostname = primary.hostname.as_ref().filter(|_| seed.tls);
         let host = hostname.unwrap_or(&primary.server.host);
+        // A node that does not know its own address announces an empty host.
         let host = if host.is_empty() { &asked.address.server.host } else { host };
         let certified = seed.certified_name(host);
         let server = HostPort { host: host.clone(), port: primary.server.port };

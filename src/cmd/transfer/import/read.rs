@@ -1,7 +1,8 @@
-//! Reads keys from the source.
+//! Reads keys from the source, in pipelined steps: `TYPE` and `MEMORY USAGE` of all keys, then the
+//! values with their TTLs in chunks, and then the TTLs of hash fields.
 //!
 //! # Invariants
-//! - A value and its time to live belong together, because one transaction reads both.
+//! - A value and the TTL of its key belong together, because one transaction reads both.
 //! - The source is never asked for a value that is far too large. It sends a few megabytes at once.
 
 use std::{collections::VecDeque, mem, time::Duration};
@@ -21,19 +22,20 @@ use crate::{
     state::ValueLimit,
 };
 
-/// Keys in a step of SCAN, which takes the source a fraction of a millisecond.
+/// The `COUNT` of a `SCAN`. A step of this size takes the source a fraction of a millisecond.
 const PAGE: &str = "1000";
-/// What the source sends at once, as far as it knows the sizes.
+/// The most bytes of values to ask for at once, by their estimates. A larger value is read alone.
 const CHUNK_BYTES: usize = 4 * 1024 * 1024;
-/// The size in the source from which the number of parts is asked first.
+/// Above this estimate, `too_large` examines a value before it is read.
 const SUSPICIOUS_BYTES: usize = 8 * 1024 * 1024;
-/// The size that counts if the source does not tell it, because the user may not ask.
+/// The estimate for a value if the source refuses `MEMORY USAGE`.
 const UNKNOWN_BYTES: usize = 64 * 1024;
 
 /// What the source has under a key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Missing,
+    /// Larder cannot hold the value, for this reason.
     Unfit(Unfit),
     /// A value, and when it expires.
     Value(AnyValue, Option<Instant>),
@@ -56,7 +58,7 @@ impl Found {
     }
 }
 
-/// A key with its type and size.
+/// A key with its type and its estimated size in the source.
 struct Known {
     key: Bytes,
     kind: &'static Kind,
@@ -66,9 +68,11 @@ struct Known {
 /// Keys that are being read.
 #[derive(Default)]
 pub(super) struct Reading {
+    /// The results that `next_found` has not returned yet.
     found: Vec<(Bytes, Found)>,
+    /// Keys whose values are still to be read.
     known: VecDeque<Known>,
-    /// Keys that had another type when their value was read.
+    /// Keys whose type changed before their value was read. They start again with `TYPE`.
     again: Vec<Bytes>,
 }
 
@@ -94,7 +98,8 @@ impl Cursor {
 }
 
 impl Link {
-    /// The next keys, of which a few may come twice. Returns `false` after the last ones.
+    /// Runs one step of `SCAN`, and appends its keys to `keys`. A key may come twice. Keys of an
+    /// invalid length go to `unfit`. Returns `false` after the last step.
     pub(super) async fn scan(
         &mut self,
         cursor: &mut Cursor,
@@ -153,7 +158,8 @@ impl Link {
         Ok(mem::take(&mut reading.found))
     }
 
-    /// Finds out which keys can be read.
+    /// Reads the type and the estimated size of each key. Queues the keys that can be copied in
+    /// `reading.known`, and reports the others as missing or unfit.
     async fn sizes(&mut self, keys: Vec<Bytes>, reading: &mut Reading) -> Result<(), Trouble> {
         for key in &keys {
             self.send(&[b"TYPE", key]);
@@ -187,8 +193,8 @@ impl Link {
         Ok(())
     }
 
-    /// Whether a value is certainly too large to be read. The first size is that of a few parts,
-    /// multiplied by their number, so it is a guess.
+    /// Why a value is certainly too large to be read, if it is. `MEMORY USAGE` extrapolates from a
+    /// few elements, so a large collection is counted, and measured again with `SAMPLES 0`.
     async fn too_large(&mut self, one: &Known) -> Result<Option<Unfit>, Trouble> {
         if one.bytes <= SUSPICIOUS_BYTES {
             return Ok(None);
@@ -208,7 +214,7 @@ impl Link {
         Ok(is_large.then_some(Unfit::Large))
     }
 
-    /// Reads values with their times to live.
+    /// Reads values with their TTLs.
     async fn values(&mut self, chunk: Vec<Known>, reading: &mut Reading) -> Result<(), Trouble> {
         let before = reading.found.len();
         for Known { key, kind, .. } in &chunk {
@@ -233,6 +239,7 @@ impl Link {
             let ttl = self.reply().await?;
             let Some(ttl) = ttl.number() else { return Err(self.unexpected("PTTL")) };
             let found = match value {
+                // PTTL replies -2 for a missing key, and -1 for a key without a TTL.
                 _ if ttl == -2 => Found::Missing,
                 None => {
                     reading.again.push(key);
@@ -241,7 +248,7 @@ impl Link {
                 Some(Err(why)) => Found::Unfit(why),
                 Some(Ok(value)) => {
                     let ttl = u64::try_from(ttl).ok().map(Duration::from_millis);
-                    // A time too far away for the clock is none.
+                    // A TTL beyond the range of `Instant` counts as none.
                     Found::Value(value, ttl.and_then(|ttl| Instant::now().checked_add(ttl)))
                 }
             };
@@ -250,7 +257,8 @@ impl Link {
         self.field_ttls(&mut reading.found[before..]).await
     }
 
-    /// Reads when the fields of hashes expire. Redis has this since 7.4.
+    /// Reads the TTLs of hash fields, which Redis has since 7.4. A hash with such TTLs becomes
+    /// elements, whose scores are the TTLs in milliseconds.
     async fn field_ttls(&mut self, found: &mut [(Bytes, Found)]) -> Result<(), Trouble> {
         if !self.has_field_ttls {
             return Ok(());
@@ -272,7 +280,8 @@ impl Link {
                     return Err(self.refused("HPTTL", &text));
                 }
                 Reply::Error(text) => {
-                    // The key may have another type by now.
+                    // The key may have another type by now. Any other error is taken to mean that
+                    // the source lacks HPTTL.
                     self.has_field_ttls &= text.starts_with("WRONGTYPE");
                     continue;
                 }
@@ -297,7 +306,8 @@ impl Link {
         Ok(())
     }
 
-    /// Reads one value. `None` if it has another type.
+    /// Consumes the whole reply of `kind.read`, and converts it. `None` if the key has another type
+    /// by now.
     async fn value(&mut self, kind: &Kind) -> Result<Option<Result<AnyValue, Unfit>>, Trouble> {
         let (mut found, mut bytes, mut parts) = (Vec::new(), 0, 1);
         let mut is_large = false;
@@ -313,9 +323,9 @@ impl Link {
                     found.push(Reply::Text(text));
                 }
                 Reply::TooLong(_) => is_large = true,
-                // The transaction finds that the key has gone.
+                // The key is gone, which the caller learns from PTTL.
                 Reply::Missing => found.push(Reply::Missing),
-                // Redis 5 does not tell the groups of a stream.
+                // Redis 5 lacks `XINFO STREAM FULL`.
                 Reply::Error(text) if kind.name == "stream" && !text.starts_with("WRONGTYPE") => {
                     return Ok(Some(Err(Unfit::Type("stream".into()))));
                 }

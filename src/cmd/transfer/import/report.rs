@@ -13,7 +13,7 @@ use crate::{
 /// The examples that are kept of each group of keys.
 const EXAMPLES: usize = 3;
 
-/// Why Larder cannot have a key.
+/// Why Larder cannot hold a key of the source.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Unfit {
     /// Larder does not have this type.
@@ -22,7 +22,7 @@ pub(super) enum Unfit {
     Key,
     /// The value is too large.
     Large,
-    /// The value of this type has too many parts.
+    /// A collection of this type has too many elements.
     ManyParts(&'static str),
     /// A score is no number.
     Score,
@@ -87,8 +87,9 @@ impl KeySample {
 /// The result of one comparison of all keys, and of the changes that were followed meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct Report {
-    /// Keys of the source that fit, and what they would take in Larder.
+    /// The number of the source's keys that fit.
     pub(super) keys: u64,
+    /// The counted bytes that these keys take in Larder.
     pub(super) bytes: u64,
     /// Keys that were written.
     pub(super) copied: u64,
@@ -96,7 +97,7 @@ pub(super) struct Report {
     pub(super) same: u64,
     /// Keys that were deleted in Larder.
     pub(super) deleted: u64,
-    /// Keys that keep another value in Larder.
+    /// Keys that have a different value in Larder, and keep it.
     pub(super) kept: KeySample,
     /// Keys that only the source has.
     pub(super) missing: KeySample,
@@ -148,7 +149,7 @@ impl Report {
         })
     }
 
-    /// The report for programs.
+    /// The report as JSON.
     pub(super) fn json(&self) -> Value {
         let unfit = self.unfit.iter().map(|(why, group)| {
             let (reason, kind) = match why {

@@ -7,7 +7,7 @@ use crate::{net::HostPort, state::SLOTS};
 /// One node's view of its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SlotMap {
-    /// Those that have slots, by their first slot.
+    /// The nodes that have slots, sorted by their first slot.
     pub(crate) primaries: Vec<Primary>,
     /// All nodes, also the replicas.
     pub(crate) nodes: Vec<HostPort>,
@@ -17,7 +17,7 @@ pub(crate) struct SlotMap {
     migrating: Option<u16>,
 }
 
-/// A node that has slots.
+/// A node that has slots. `SlotMap::parse` also uses it for the other nodes, with no slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Primary {
     /// Its host is empty if the node does not know it.

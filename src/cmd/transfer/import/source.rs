@@ -16,10 +16,11 @@ use crate::{
 /// How long a reply may take. A server that saves or deletes much answers late.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a step failed.
+/// The error of a step of an import, by whether a retry can help.
 #[derive(Debug)]
 pub(super) enum Trouble {
-    /// The source may be back soon: what is wrong, and what to do.
+    /// A failure of the source that may be transient, so `--follow` retries. The text says what is
+    /// wrong, and what to do.
     Source(String),
     /// Trying again does not help.
     Final(Failure),
@@ -52,6 +53,7 @@ impl From<Trouble> for Failure {
 #[derive(Debug, Clone)]
 pub(super) struct Source {
     pub(super) address: Address,
+    /// The file with the CA certificates, from `--source-ca`.
     authorities: Option<PathBuf>,
     connector: Connector,
 }
@@ -89,8 +91,9 @@ impl Source {
             link.ask(&words).await?;
         }
         link.ask(&[b"SELECT", database.to_string().as_bytes()]).await?;
-        // Some servers do not know these, and need not. The name is for administrators, reading
-        // should not make a key count as used, and a replica in a cluster reads only if asked to.
+        // These are optional, so errors are ignored. SETNAME labels the connection, NO-TOUCH keeps
+        // reads from changing the eviction order, and READONLY lets a cluster's replica serve
+        // reads.
         let courtesies: [&[&[u8]]; 3] = [
             &[b"CLIENT", b"SETNAME", b"larder-import"],
             &[b"CLIENT", b"NO-TOUCH", b"on"],
@@ -106,7 +109,7 @@ impl Source {
     }
 }
 
-/// A reply, or a part of one: see [`RedisReply`].
+/// An owned [`RedisReply`]. The elements of an array follow as replies of their own.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Text(Bytes),
@@ -134,16 +137,16 @@ impl Reply {
     }
 }
 
-/// An open connection.
+/// An open, pipelined connection to one server of the source.
 pub(super) struct Link {
     connection: RedisConnection,
     pub(super) source: Source,
-    /// Whether the fields of hashes can expire there.
+    /// Whether the server may support TTLs of hash fields. True until it rejects `HPTTL`.
     pub(super) has_field_ttls: bool,
 }
 
 impl Link {
-    /// Adds a request to those that the next wait sends.
+    /// Buffers a request. The next wait for a reply sends it.
     pub(super) fn send(&mut self, words: &[&[u8]]) {
         self.connection.send(words);
     }
@@ -203,7 +206,7 @@ impl Link {
         )))
     }
 
-    /// Explains an error.
+    /// The error for the error reply `text` to `command`.
     pub(super) fn refused(&self, command: &str, text: &str) -> Trouble {
         explain(&self.source.address.server.to_string(), command, text)
     }

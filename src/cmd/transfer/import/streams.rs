@@ -1,4 +1,7 @@
-//! Streams of Redis, with their groups: the reply to `XINFO STREAM key FULL`.
+//! Converts the reply to `XINFO STREAM key FULL` to a stream of Larder, and compares streams.
+//!
+//! In Larder, a stream is a list of elements. First come its sorted *marks*, the stream metadata:
+//! the last ID, consumer groups, consumers and pending entries. The entries follow.
 
 use bytes::Bytes;
 
@@ -15,7 +18,7 @@ enum ReplyNode {
 }
 
 impl ReplyNode {
-    /// The next part with all that belongs to it. `depth` is how many lists may be in each other.
+    /// Builds a tree from the next part of a flat reply. Lists nest at most `depth` deep.
     fn take(reply: &mut impl Iterator<Item = Reply>, depth: usize) -> Self {
         match reply.next() {
             Some(Reply::Array(count)) if depth > 0 => {
@@ -52,10 +55,12 @@ impl ReplyNode {
     }
 }
 
+/// The error for a reply of an unexpected form. The key is reported as of an unsupported type.
 fn unknown() -> Unfit {
     Unfit::Type("stream".into())
 }
 
+/// The number of entries that the stream has lost, and the highest deleted ID.
 fn removed(stream: &ReplyNode) -> Result<Removed, Unfit> {
     let (added, length): (u64, u64) =
         (stream.field("entries-added")?.parse()?, stream.field("length")?.parse()?);
@@ -65,7 +70,8 @@ fn removed(stream: &ReplyNode) -> Result<Removed, Unfit> {
 
 /// The elements of the stream that the reply describes.
 pub(super) fn elements(reply: Vec<Reply>) -> Result<Vec<Element>, Unfit> {
-    /// The stream, its groups, their consumers, what is pending for each, and one of these.
+    /// The stream, its groups, a group, its consumers, a consumer, its pending entries, and one
+    /// entry.
     const DEPTH: usize = 7;
     let stream = ReplyNode::take(&mut reply.into_iter(), DEPTH);
     let last = stream.field("last-generated-id")?.parse()?;
@@ -118,7 +124,8 @@ pub(super) fn is_same(one: &[Element], other: &[Element]) -> bool {
     counters(one) == counters(other) && contents(one).eq(contents(other))
 }
 
-/// The last ID and the removed entries. Without their mark, the last entry tells both.
+/// The last ID and the removed entries. Without a `Last` mark, the ID is that of the last entry,
+/// and none was removed.
 fn counters(stream: &[Element]) -> (EntryId, Removed) {
     let first = stream.first().map_or(&[][..], |one| &one.value);
     let last = stream.last().map(|one| EntryId::of(&one.value)).unwrap_or_default();
@@ -128,7 +135,7 @@ fn counters(stream: &[Element]) -> (EntryId, Removed) {
     }
 }
 
-/// The other marks, and the entries.
+/// All elements except the `Last` mark, without the times at which consumers were seen.
 fn contents(stream: &[Element]) -> impl Iterator<Item = Bytes> {
     stream.iter().filter_map(|one| match StreamMetadata::of(&one.value) {
         Some(StreamMetadata::Last(_)) => None,

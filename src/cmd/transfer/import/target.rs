@@ -1,4 +1,5 @@
-//! Reads and writes keys in Larder, many at a time.
+//! Larder's side of an import: reads, writes and deletes keys in batches. It also remembers which
+//! versions of keys are copies of the source's values, because `--follow` may delete those.
 //!
 //! A key is not read while a write to it is under way.
 
@@ -24,8 +25,9 @@ use crate::{
     },
 };
 
-/// The most operations and bytes of a request. One more value still fits below its limits.
+/// The most operations of a request.
 const OPERATIONS: usize = 1000;
+/// The most bytes of values that one request reads. A larger value is read alone.
 const BYTES: usize = 1024 * 1024;
 /// Requests in flight.
 const IN_FLIGHT: usize = 8;
@@ -38,13 +40,15 @@ pub(super) struct Target {
     keyspace: Arc<str>,
     patience: Duration,
     bulk: Bulk,
+    /// The counts of `bulk` at the last `take_counts`.
     counted: BulkCounts,
+    /// The number of keys deleted since the last `take_counts`.
     deleted: u64,
-    /// Keys that another client has written before they could be deleted.
+    /// Keys whose delete found another version. `finish` returns them for a new comparison.
     again: Vec<Bytes>,
-    /// See [`Target::remember_keys`].
+    /// Hashes of the written keys, if [`Target::remember_keys`] has enabled them.
     written: Option<HashSet<u64>>,
-    /// Hashes of the keys, with their versions, that were found equal to those of the source.
+    /// Hashes of key and version, for the values that were found equal to the source's.
     adopted: HashSet<u64>,
 }
 
@@ -68,8 +72,9 @@ impl Target {
         self.patiently(async || self.client.scan_page(options, None).await).await
     }
 
-    /// Keeps the hashes of the written keys, if there are several shards. In a spread keyspace, the
-    /// key of another client on another shard may have the same version as a written key.
+    /// Starts to keep the hashes of the written keys, if there are several shards. A version alone
+    /// is ambiguous then: in a spread keyspace, another client's key on another shard may have the
+    /// same version as a written key.
     pub(super) async fn remember_keys(&mut self) -> Result<(), Failure> {
         let are_several = self.patiently(async || self.client.has_several_shards().await).await?;
         self.written = are_several.then(HashSet::new);
@@ -94,8 +99,8 @@ impl Target {
             && self.written.as_ref().is_none_or(|written| written.contains(&xxh3_64(key)))
     }
 
-    /// Reads keys, which the source has in this way. Whether the fields of hashes expire takes more
-    /// requests.
+    /// Reads these keys from Larder, in order. The source's values only serve to estimate the size
+    /// of each request. `with_field_ttls` reads each hash again, with the TTLs of its fields.
     pub(super) async fn look(
         &mut self,
         keys: &[(Bytes, Found)],
@@ -123,8 +128,8 @@ impl Target {
                     Ok(BatchOutcome::Get(result)) if !with_field_ttls || !is_hash(&result) => {
                         Ok(AnyEntry::of(key.clone(), result))
                     }
-                    // It has elements, or the values here are larger than those in the source, and
-                    // too large together.
+                    // Read the key alone: it is a collection, or needs field TTLs, or the values in
+                    // Larder are too large for one reply.
                     _ => self.patiently(read).await,
                 }
             });
@@ -175,7 +180,8 @@ impl Target {
         Ok(())
     }
 
-    /// Waits for all writes. Returns keys that must be looked at again.
+    /// Waits for all writes, and fails if the keyspace is full. Returns the keys whose delete found
+    /// another version.
     pub(super) async fn finish(&mut self) -> Result<Vec<Bytes>, Failure> {
         self.bulk.settle().await.map_err(stopped)?;
         match self.bulk.full().get(&self.keyspace) {
@@ -206,7 +212,8 @@ impl Target {
         self.bulk.take_refused()
     }
 
-    /// Repeats a call that is safe to repeat, until the patience ends.
+    /// Retries an idempotent call for up to `patience`, while the cluster is unavailable or the
+    /// outcome is unknown.
     async fn patiently<T>(
         &self,
         mut call: impl AsyncFnMut() -> Result<T, ClientError>,

@@ -1,5 +1,9 @@
 //! Compares the source with Larder, and copies what differs.
 //!
+//! A full comparison scans each primary, and then, if the rules need it, scans Larder for keys that
+//! the source lacks. `settle` handles each page of keys: it reads both sides, and writes or
+//! deletes as `decide` says.
+//!
 //! # Invariants
 //! - One task reads the source and sends the changes, so the last state that it read of a key is
 //!   also the last that it writes.
@@ -34,22 +38,23 @@ use crate::{
 /// Keys that are compared at once.
 const PAGE: usize = 1000;
 
-/// Times to live that differ by less are equal, because two clocks measure them. So a key may be
-/// gone on one side only for that long.
+/// TTLs that differ by at most this much are equal, because two clocks measure them. A key with a
+/// shorter TTL may already be gone on one side.
 const TOLERANCE: Duration = Duration::from_secs(2);
-/// The same, as a part of the time to live.
+/// The tolerance grows by the TTL divided by this number.
 const TOLERANCE_PART: u32 = 50;
 
 /// What to do about differences.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rules {
-    /// Change nothing.
+    /// `--verify`: change nothing.
     pub(super) is_comparison: bool,
-    /// Replace other values in Larder.
+    /// Overwrite values that differ in Larder.
     pub(super) replace: bool,
     /// Delete all keys that only Larder has.
     pub(super) delete: bool,
-    /// Delete those that this process has written or found equal.
+    /// `--follow`: delete a key that the source has lost, if this process has written it or found
+    /// it equal.
     pub(super) follow: bool,
     /// The cluster's limit for values.
     pub(super) value_limit: ValueLimit,
@@ -57,16 +62,16 @@ pub(super) struct Rules {
     pub(super) feature_level: u32,
 }
 
-/// Why a key is looked at.
+/// Why a key is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// The source has listed it.
+    /// The scan of the source has returned the key.
     Listed,
-    /// The source has reported a change.
+    /// The source has reported a change of the key.
     Changed,
-    /// Larder has listed it, and the source does not have it.
+    /// The scan of Larder has returned the key, and the source does not have it.
     OnlyHere,
-    /// A change was not applied, because the key is not as it was before.
+    /// A delete in Larder found another version of the key.
     Again,
 }
 
@@ -168,7 +173,7 @@ impl Transfer<'_> {
         }
     }
 
-    /// Looks for keys that the source does not have.
+    /// Scans Larder for keys that the source does not have, and deletes or reports them.
     async fn only_here(&mut self, changes: Option<&Changes>) -> Result<(), Trouble> {
         let mut options = ScanOptions {
             prefix: Bytes::copy_from_slice(self.prefix),
@@ -210,6 +215,7 @@ impl Transfer<'_> {
         Ok(())
     }
 
+    /// Reads the same keys from Larder, and writes or deletes those that differ from `found`.
     async fn settle_found(
         &mut self,
         found: Vec<(Bytes, Found)>,
@@ -233,6 +239,7 @@ impl Transfer<'_> {
         Ok(self.target.write(writes).await?)
     }
 
+    /// Counts a key of the source in the report, as fitting or unfit, and in a dry run's forecast.
     fn count(&mut self, key: &[u8], found: &Found) {
         let why = match found {
             Found::Missing => return,
@@ -248,7 +255,8 @@ impl Transfer<'_> {
         self.report.unfit.entry(why).or_default().add(key);
     }
 
-    /// Decides what to change. Counts the differences that stay.
+    /// Decides what to change, given the source's value (`found`) and Larder's (`stored`). Counts
+    /// equal keys, and the differences that stay.
     fn decide(
         &mut self,
         key: &Bytes,
@@ -296,6 +304,7 @@ impl Transfer<'_> {
         }
     }
 
+    /// Whether to delete Larder's version of a key that is missing or unfit in the source.
     fn may_delete(&self, cause: Cause, key: &[u8], version: u64) -> bool {
         let Rules { is_comparison, delete, follow, .. } = self.rules;
         !is_comparison
@@ -307,11 +316,12 @@ impl Transfer<'_> {
     }
 }
 
-/// Whether a key may be gone on one side already.
+/// Whether a TTL is so short that the key may have expired on the other side.
 fn is_ending(ttl: Option<Duration>) -> bool {
     ttl.is_some_and(|ttl| ttl <= TOLERANCE)
 }
 
+/// Whether two TTLs are equal within the tolerance.
 pub(super) fn is_same_time(one: Option<Duration>, other: Option<Duration>) -> bool {
     match (one, other) {
         (None, None) => true,

@@ -25,6 +25,7 @@ const PENALTY: Duration = Duration::from_secs(2);
 pub(crate) struct Grantor {
     /// Whether this node grants any (`--read-leases`).
     is_enabled: bool,
+    /// The zero of the rules' `Time`.
     origin: Instant,
     state: Mutex<State>,
     /// Reports acknowledgements and returned leases.
@@ -34,20 +35,27 @@ pub(crate) struct Grantor {
 #[derive(Debug, Default)]
 struct State {
     grants: Grants,
+    /// By the follower's Raft id.
     paces: BTreeMap<u64, Pace>,
 }
 
 /// Whether a follower keeps up.
 #[derive(Debug, Default)]
 struct Pace {
-    /// The entry that it must have at its next request, if that comes before this time.
+    /// The index that the follower must have at its next request, and when that goal expires.
     goal: (u64, Time),
-    /// Whether its previous request was in time.
+    /// The result of `keeps_up` at the follower's previous request.
     kept_up: bool,
+    /// The end of the follower's penalty.
     refused_until: Time,
 }
 
 impl Pace {
+    /// Whether the follower may get a lease, and sets its next goal. `own` is the follower's last
+    /// index, and `fastest` the highest last index of any follower.
+    ///
+    /// Without a recent goal, the follower must have `fastest`. A follower that kept up before and
+    /// now misses its goal gets the penalty.
     fn keeps_up(&mut self, now: Time, own: u64, fastest: u64) -> bool {
         let (goal, until) = std::mem::replace(&mut self.goal, (fastest, now + LENGTH));
         let is_recent = now < until;
@@ -111,8 +119,8 @@ impl Grantor {
         self.state.lock().grants.end_below(self.origin.elapsed(), term).is_ok()
     }
 
-    /// The same, but waits until all are returned or over. A holder returns its lease as soon as a
-    /// renewal is refused.
+    /// As [`Self::try_end_below`], but waits until all leases are returned or have expired. A
+    /// holder returns its lease as soon as a renewal is refused.
     pub(crate) async fn end_below(&self, term: u64) {
         self.until(|grants, now| grants.end_below(now, term)).await;
     }
@@ -132,7 +140,8 @@ impl Grantor {
         );
     }
 
-    /// Waits until a rule succeeds. Its error is the latest time for the next try.
+    /// Retries `rule` until it succeeds: after each change, and at the latest at the time in its
+    /// error.
     async fn until(&self, rule: impl Fn(&mut Grants, Time) -> Result<(), Time>) {
         let mut changes = self.changed.subscribe();
         loop {

@@ -1,4 +1,5 @@
-//! The follower's side of read leases: keeps a lease while reads need one, and answers them.
+//! The follower's side of read leases: renews a lease while LEASE reads arrive, and answers these
+//! reads from the local state.
 
 use std::{
     sync::{
@@ -31,10 +32,12 @@ const IDLE: Duration = Duration::from_secs(10);
 /// This node's lease.
 #[derive(Debug)]
 pub(crate) struct OwnLease {
+    /// The zero of the times in `holder`.
     origin: Instant,
     holder: Mutex<Holder>,
     /// The leader that may count this node as a holder.
     grantor: Mutex<Option<NodeRef>>,
+    /// Whether a LEASE read has arrived since the last round of `run`.
     was_wanted: AtomicBool,
     unapplied: Mutex<Unapplied>,
     counts: LeaseReads,
@@ -125,6 +128,9 @@ impl Node {
         answer
     }
 
+    /// Reads from the local state, once the unapplied entries that may change the answer are
+    /// applied. Also returns what the read has waited for. `None` without a valid lease, or if the
+    /// lease or the deadline ends first.
     async fn read_if_holder(
         &self,
         query: &Query,
@@ -133,6 +139,7 @@ impl Node {
         let (own, last) = (&self.own_lease, self.log.last()?);
         let (lease, until) =
             own.holder.lock().valid(own.origin.elapsed(), last.term, last.index)?;
+        // A count: the index of the last applied entry, plus one.
         let applied = self.shared.applied();
         let Conflicts { last_write, clock } = if applied > last.index {
             Conflicts::default()
@@ -154,6 +161,7 @@ impl Node {
             how = LeaseRead::PendingWrite;
         }
         let answer = read()?;
+        // The timestamp of an unapplied entry may expire a key in the answer.
         if answer.clock < clock && answer.may_expire_by(clock) {
             wait(last.index).await?;
             return Some((LeaseRead::PendingExpiry, read()?));

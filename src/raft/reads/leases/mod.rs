@@ -13,7 +13,7 @@ mod unapplied;
 
 use std::time::Duration;
 
-/// The longest lease. Writes wait so long for a holder that has died.
+/// The longest lease. Writes wait up to this long for a holder that has died.
 const LENGTH: Duration = Duration::from_millis(500);
 /// How often a holder renews its lease within one length.
 const RENEWALS: u32 = 4;

@@ -22,6 +22,7 @@ const USED_PERCENT: u32 = 90;
 pub(crate) struct Sequence {
     /// The follower's boot counter.
     pub(crate) boot: u64,
+    /// Counts the follower's messages since its start.
     pub(crate) number: u64,
 }
 
@@ -37,11 +38,12 @@ pub(crate) struct Lease {
     pub(crate) length: Duration,
 }
 
-/// What a leader knows when a follower asks. It has committed an entry of its term.
+/// The leader's situation when a follower asks for a lease. The leader has committed an entry of
+/// its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leading {
     pub(crate) term: u64,
-    /// The end of its own lease.
+    /// The end of the leader's own lease.
     pub(crate) until: Time,
     /// The last entry that it knows to be committed.
     pub(crate) committed: u64,
@@ -58,14 +60,16 @@ pub(crate) struct Leading {
 pub(crate) struct Grants {
     /// The term of the acknowledgements.
     term: u64,
-    /// The last entry of which Raft has seen an acknowledgement.
+    /// The highest index whose acknowledgement was *released*: passed on to Raft.
     released: u64,
+    /// No more leases are granted in the terms below this one.
     ended_below: u64,
     followers: BTreeMap<u64, Follower>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Follower {
+    /// The last index that the follower has acknowledged in the present term.
     acknowledged: u64,
     /// Its latest message.
     sequence: Sequence,
@@ -161,7 +165,8 @@ impl Grants {
         self.followers.values().filter(move |follower| now < follower.until)
     }
 
-    /// Whether `term` is the latest one. A new term voids the acknowledgements, but no lease.
+    /// Advances to `term` if it is later, and returns whether `term` is now the latest one. A new
+    /// term voids the acknowledgements, but no lease.
     fn enter(&mut self, term: u64) -> bool {
         if term > self.term {
             (self.term, self.released) = (term, 0);
@@ -195,7 +200,8 @@ impl Holder {
         self.sequence
     }
 
-    /// Takes the answer to a request, unless a later message has followed that.
+    /// Takes the lease that answers the request `sequence`, unless this follower has sent a later
+    /// message since.
     pub(crate) fn accept(&mut self, sequence: Sequence, lease: Lease) {
         if sequence == self.sequence {
             self.held = Some((lease, self.sent + lease.length * USED_PERCENT / 100));
@@ -209,8 +215,9 @@ impl Holder {
         self.sequence
     }
 
-    /// The lease and its end, if the log with this last entry has every entry that was committed
-    /// before `now`. The read must also pass [`Lease::is_valid_in`].
+    /// The lease and its end, if a read may use the lease at `now`. `term` and `index` are those of
+    /// the last entry in the follower's log, which then has every entry that was committed before
+    /// `now`. The read must also pass [`Lease::is_valid_in`].
     pub(crate) fn valid(&self, now: Time, term: u64, index: u64) -> Option<(Lease, Time)> {
         self.held
             .filter(|(lease, until)| now < *until && term == lease.term && index >= lease.index)

@@ -1,4 +1,5 @@
-//! The footprints of the entries that a lease holder has received, but not applied.
+//! Finds the entries that a read under a lease must wait for, among those that the holder has
+//! received but not applied. An entry's *footprint* is the set of keys that it may write.
 //!
 //! The first read that needs an entry decodes it, so a node without reads pays nothing.
 
@@ -41,7 +42,8 @@ pub(super) struct Conflicts {
 }
 
 impl Unapplied {
-    /// Compares a query with the entries from index `applied` up to `last`.
+    /// Compares a query with the entries from index `applied` up to `last`. Any query but `Get`
+    /// conflicts with all of them, and so does a `Get` if the entries cannot be loaded.
     pub(super) fn conflicts(
         &mut self,
         log: &Log,
@@ -88,6 +90,7 @@ impl Unapplied {
         (self.next() > last.index).then_some(())
     }
 
+    /// The index after the last loaded entry.
     fn next(&self) -> u64 {
         self.first + self.entries.len() as u64
     }

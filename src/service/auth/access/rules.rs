@@ -1,9 +1,9 @@
 //! Which proof gives which role at present, and which rights a role has.
 //!
 //! # Invariants
-//! - A number stands for one proof of one role. Once the proof is gone, or gives another role, its
-//!   number has no rights, and no later proof gets it.
-//! - Who waits for the end of a proof learns of it after the rules have changed.
+//! - A `RoleId` stands for one proof of one role. Once the proof is revoked, or gives another role,
+//!   its id has no rights, and no later proof gets that id.
+//! - A connection learns that its proof was revoked only after the new rules are in force.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -16,10 +16,10 @@ use crate::{
     state::Right,
 };
 
-/// Something that proves a role.
+/// A credential with which a client authenticates for a role.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Proof {
-    /// Nothing was shown.
+    /// The client has sent no credential.
     Nothing,
     Token(Hash),
     /// A name in a certificate.
@@ -34,14 +34,16 @@ pub(super) enum Rights {
 }
 
 impl Rights {
-    /// Whether a role with the other rights may run code that one with these has chosen: these
-    /// allow writing every key that the others allow reading or writing, or both are the same.
+    /// Whether a role with the rights `others` may run code that a role with these rights has
+    /// stored. That is so if `self` may write every key that `others` may read or write, or if both
+    /// are the same.
     pub(super) fn is_trusted_by(&self, others: &Self) -> bool {
         self.cover(others, Right::Write)
             || self.cover(others, Right::Read) && others.cover(self, Right::Read)
     }
 
-    /// Whether these rights include each of the others, even if it were at least `least`.
+    /// Whether `self` includes every grant of `others`, with each grant's right raised to at least
+    /// `least`.
     fn cover(&self, others: &Self, least: Right) -> bool {
         let Self::Data(grants) = self else { return true };
         let has = |keyspace: &Option<String>, prefix: &str, right: Right| {
@@ -86,19 +88,21 @@ pub(super) struct Role {
     pub(super) gone: CancellationToken,
 }
 
+/// The sources of proofs and rights, and the two lookup tables that `renew` derives from them.
 #[derive(Clone)]
 pub(super) struct Rules {
     proofs: HashMap<Proof, RoleId>,
     roles: FxHashMap<RoleId, Role>,
-    /// The number of the next new proof.
+    /// The id of the next new proof.
     next: u64,
-    /// The hashes of the tokens in the keys directory, with their roles. `None` without keys.
+    /// The hashes of the tokens in the credentials directory, with their roles. `None` if the node
+    /// has no credentials.
     pub(super) keys: Option<Vec<(Hash, &'static str)>>,
     /// The roles of the file.
     pub(super) file: Arc<Roles>,
-    /// Whether clients need no token although the node has keys.
+    /// Whether clients need no token although the node has credentials.
     pub(super) stays_open: bool,
-    /// `None` until the keys of service accounts are known.
+    /// Verifies service account tokens. `None` until their signing keys are known.
     pub(super) accounts: Option<AccountCheck>,
 }
 
@@ -119,22 +123,22 @@ impl Rules {
             stays_open: false,
             accounts: None,
         };
-        // No proof was good before.
+        // There were no proofs before, so none is revoked.
         drop(rules.renew());
         rules
     }
 
-    /// The number of a proof; `None` if it proves nothing.
+    /// The id of a proof; `None` if it gives no role.
     pub(super) fn find(&self, proof: &Proof) -> Option<RoleId> {
         self.proofs.get(proof).copied()
     }
 
-    /// The role with a number, while its proof is good.
+    /// The role with an id, unless its proof was revoked.
     pub(super) fn role(&self, id: RoleId) -> Option<&Role> {
         self.roles.get(&id)
     }
 
-    /// Any number of the role with a name.
+    /// Any id of the role with a name.
     pub(super) fn named(&self, name: &str) -> Option<RoleId> {
         self.roles.iter().find(|(_, role)| role.name == name).map(|(id, _)| *id)
     }
@@ -144,8 +148,9 @@ impl Rules {
         self.keys.is_some()
     }
 
-    /// Numbers the proofs of the present keys and file. Those that were good before keep their
-    /// numbers. Returns the ends of the others, to be cancelled once the rules are in force.
+    /// Rebuilds the lookup tables from the current tokens and file. A proof that gives the same
+    /// role as before keeps its id. Returns the cancellation tokens of the revoked proofs, which
+    /// the caller cancels once the rules are in force.
     #[must_use]
     pub(super) fn renew(&mut self) -> Vec<CancellationToken> {
         let mut before = std::mem::take(&mut self.proofs);
@@ -168,7 +173,7 @@ impl Rules {
         }
         let gone = before.into_values().filter_map(|id| self.roles.remove(&id));
         let gone = gone.map(|role| role.gone).collect();
-        // The node's own number has no proof.
+        // The node's own id has no proof.
         debug_assert_eq!(self.roles.len(), self.proofs.len() + 1, "a number outlives its proof");
         gone
     }
@@ -187,7 +192,8 @@ impl Rules {
                 wanted.insert(proof.clone(), (name.clone(), Arc::clone(rights)));
             }
         }
-        // The tokens of the keys directory come last, because they count before those of the file.
+        // The tokens of the credentials directory come last, so that they override those of the
+        // file.
         for (hash, name) in self.keys.iter().flatten() {
             let rights = if *name == ADMIN { &admin } else { &data };
             wanted.insert(Proof::Token(*hash), ((*name).to_owned(), Arc::clone(rights)));

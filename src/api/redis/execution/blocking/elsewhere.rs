@@ -1,6 +1,8 @@
-//! Clients that wait for entries of streams on another shard, or pop from very many keys there.
+//! Routes the polls of a blocked client to the shard that has its keys.
 //!
-//! The client waits at its own node, which notifications wake. Each look is a call.
+//! The client stays blocked on its own node, where notifications wake it. If another shard has its
+//! streams, each poll (a *look*) is a call to that shard. `poll_for_remote_client` serves these
+//! calls, and also the solo pops of `many_keys`.
 
 use std::sync::Arc;
 
@@ -26,6 +28,7 @@ use crate::{
     state::common_slot,
 };
 
+/// One word for each stream: the ID after which to read, or empty to keep the command's argument.
 fn encode(after: &[After]) -> Vec<Bytes> {
     let word = |after: &After| match after {
         After::Entry(id) => id.to_string().into(),
@@ -42,7 +45,7 @@ fn decode(words: &[Bytes], into: &mut [After]) {
     }
 }
 
-/// Notes the last entries of the streams for which a client will wait.
+/// Resolves `$` in XREAD to the last ID of each stream.
 struct NoteEnds<'a> {
     client: &'a mut Client,
     wait: &'a mut Wait,
@@ -126,8 +129,8 @@ impl Client {
         run_anywhere(PollAttempt { client: self, wait, ticket, consistency, work }).await
     }
 
-    /// Looks once for a client of another shard. Returns the reply if there is one, and the entries
-    /// after which the client waits, or the result of its pop.
+    /// Serves one call for a blocked client of another shard. Returns the reply of a stream read
+    /// that has found entries. The words are the IDs that `$` stands for, or the result of a pop.
     pub(crate) async fn poll_for_remote_client(
         &mut self,
         asked: StreamWait,
@@ -148,7 +151,7 @@ impl Client {
             return Ok((None, encode(wait.after())));
         }
         decode(&asked.after, wait.after_mut());
-        // The client's own node keeps the order of those who wait.
+        // A ticket of a temporary queue: the client's own node keeps the order of blocked clients.
         let ticket =
             Arc::<WaitQueues>::default().join(self.database, &wait.keys, wait.kind(), wait.wants());
         if asked.has_looked {

@@ -1,4 +1,7 @@
-//! The conditions with which the log checks that a pop passes no key that has elements for it.
+//! Guards for a pop from several keys, such as `BLPOP a b`.
+//!
+//! The client chooses the first key with elements from a read that may be stale. So the log entry
+//! of the pop has a *guard* for each skipped key, which fails if that key may have gained elements.
 
 use bytes::Bytes;
 
@@ -13,10 +16,11 @@ use crate::{
 };
 
 threshold! {
-    /// So many of the longest keys fit a log entry.
+    /// The most guards of a pop. This many keys of the maximum length fit into one log entry.
     pub(super) const MAX_GUARDED_KEYS = 1000, at least 1;
 }
 
+/// The conditions under which a pop is applied.
 #[derive(Default)]
 pub(super) struct Guards {
     compares: Vec<Compare>,
@@ -25,8 +29,9 @@ pub(super) struct Guards {
 }
 
 impl Guards {
-    /// Adds a key that a pop of the type `wanted` skips, with what was read. A key of another type
-    /// only has to keep its type: a busy one would fail every test of its version.
+    /// Adds the guard for a key that a pop of the type `wanted` skips. `read` is the key as it was
+    /// read. A key of another type only has to keep its type: if busy, it would fail a version
+    /// test.
     pub(super) fn skip(&mut self, key: &Bytes, read: Option<&Versioned>, wanted: ValueType) {
         let test = match read {
             None if planted::has(Bug::UnguardedPop) => return,
@@ -34,7 +39,8 @@ impl Guards {
             Some(read) if read.value_type == wanted => {
                 Test::Version(Relation::Less, read.version.saturating_add(1))
             }
-            // Every test of the value fails for a collection, and no string has this value.
+            // Tests "is still a string": any string differs from a random value, and every test of
+            // the value fails for a collection.
             Some(read) if read.value_type == ValueType::String => {
                 Test::Value(Relation::NotEqual, rand::random::<[u8; 16]>().to_vec().into())
             }
@@ -59,7 +65,7 @@ impl Guards {
         Operation::Txn(Txn { compares, then, independent, ..Txn::default() })
     }
 
-    /// The outcome of that operation; `None` if a guard has failed.
+    /// Extracts the operation's outcome from that of `around`; `None` if a guard has failed.
     pub(super) fn outcome(&self, outcome: Outcome) -> Option<Outcome> {
         match outcome {
             Outcome::Txn { mut results, .. } => results.pop(),

@@ -1,5 +1,8 @@
-//! A pop that skips more keys than its log entry can name, or takes more than apply may return. It
-//! runs as a solo transaction.
+//! The fallback for a pop that does not fit one log entry: it skips more keys than the entry can
+//! guard, or takes more than apply may return.
+//!
+//! The pop runs as a solo transaction on the shard that has the keys. Its result is a list of byte
+//! strings (*words*), so that it can also travel between shards.
 
 use std::sync::Arc;
 
@@ -24,9 +27,10 @@ use crate::{
     time::UnixMillis,
 };
 
-/// Whether a pop has its result at this key: elements that `older` clients leave, or an error.
+/// Whether a pop stops at this key: the key has more elements than the `older` ones that earlier
+/// clients wait for, or it has the wrong type in the client's first poll (`is_new`).
 pub(super) fn ends_at(found: &Versioned, wanted: ValueType, older: usize, is_new: bool) -> bool {
-    // A key may get another type while the client waits.
+    // A key that gets another type while the client is blocked is skipped.
     if found.value_type == wanted { count_of(found) > older } else { is_new }
 }
 
@@ -57,7 +61,7 @@ impl ManyKeys {
         }
     }
 
-    /// The attempt of a client of another shard.
+    /// The attempt of a client of another shard; the inverse of `request`.
     pub(super) fn of_request(wait: &Wait, take: &Take, asked: &StreamWait) -> Self {
         let mut pop = Self { is_new: !asked.has_looked, ..Self::new(wait, take, None) };
         for (older, word) in pop.older.iter_mut().zip(&asked.after) {
@@ -66,6 +70,7 @@ impl ManyKeys {
         pop
     }
 
+    /// Encodes the attempt for another shard. The field `after` carries the counts of `older`.
     fn request(&self, command: &[Bytes]) -> StreamWait {
         let word = |older: &usize| match i64::try_from(*older).unwrap_or(i64::MAX) {
             0 => Bytes::new(),

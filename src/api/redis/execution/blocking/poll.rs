@@ -1,4 +1,7 @@
 //! One attempt of a blocked client to pop elements or to read stream entries.
+//!
+//! Such a poll is a *look*. The client's `Ticket` has its position in the wait queue of each key. A
+//! key's *head* is its type and version, and for a collection a summary with the element count.
 
 use std::{sync::Arc, task::Poll};
 
@@ -58,12 +61,13 @@ enum Pop {
 /// How a client pops from a key.
 #[derive(Default)]
 struct NextPop {
+    /// The conditions on the keys that the pop skips.
     guards: Guards,
     /// See [`Ctx::in_order`].
     in_order: Option<u32>,
     /// Whether the key has enough for the next client too.
     wakes_next: bool,
-    /// Whether the client expects an element that it has not seen.
+    /// Whether this is an early pop: it follows an uncommitted push into the log, without a read.
     is_early: bool,
 }
 
@@ -80,7 +84,7 @@ fn values_of(found: Values) -> Vec<(Option<Versioned>, Option<Collection>)> {
 }
 
 impl Client {
-    /// Writes as this client. It waits for its element, too, if the leader has died.
+    /// Writes for this client, with the default timeout so that a pop can outlast an election.
     fn writer(&self) -> Writer {
         Writer {
             node: Arc::clone(&self.node),
@@ -91,13 +95,13 @@ impl Client {
         }
     }
 
-    /// Notes the last entries of streams, if the client waits for those after them.
+    /// Resolves `$` in XREAD to the last ID of each stream.
     pub(crate) async fn note_ends(&mut self, wait: &mut Wait) -> Result<()> {
         let Aim::Read(newer) = &mut wait.aim else { return Ok(()) };
         if !newer.after.contains(&After::End) {
             return Ok(());
         }
-        // An entry that is added meanwhile is a later one.
+        // Read as of the call: the client must get every entry that is added after it.
         let found = match self.own_consistency() {
             Consistency::Linearizable => {
                 let query = |keyspace| GetValues { keyspace, keys: wait.keys.clone() };
@@ -157,6 +161,7 @@ impl Client {
                     let reply = reply(&taken.key, taken.picked.clone());
                     return Ok(Some(PollResult { taken: Some(*taken), reply }));
                 }
+                // Retry with a fresh read until the request's timeout.
                 Pop::Conflict if !self.ctx().remaining(begun).timeout.is_zero() => {
                     consistency = Consistency::Linearizable;
                 }
@@ -179,10 +184,12 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Pop> {
         if let (Some(ticket), [key, ..]) = (ticket, &wait.keys[..]) {
+            // The early pop of a younger client may have taken an element for this one.
             if let Some(passed) = ticket.take_passed::<Taken>(key) {
                 self.wrote(passed.revision);
                 return Ok(Pop::Taken(passed));
             }
+            // The leader has a push to this key in flight.
             if ticket.expects(key) {
                 let next = NextPop { is_early: true, ..NextPop::default() };
                 if let taken @ Pop::Taken(_) = self.pop(wait, take, key, Some(ticket), next).await?
@@ -242,7 +249,7 @@ impl Client {
         writer.ctx.in_order = in_order;
         let taking = writer.take(key.clone(), wait.value_type, take.clone(), guards);
         let mut taking = Taking(Some(taking.boxed()));
-        // The write is in its queue now, so those of younger clients come later.
+        // One poll queues the write, so the pops of younger clients come after it.
         let begun = futures::poll!(&mut taking);
         let popping = ticket.map(|ticket| ticket.pops(key));
         if let Some(ticket) = ticket.filter(|_| wakes_next) {
@@ -259,6 +266,7 @@ impl Client {
                 let taken = Box::new(taken);
                 let kept = match popping {
                     _ if taken.picked.elements.is_empty() => None,
+                    // An older client whose own pop has found nothing gets the element.
                     Some(popping) if is_early => popping.pass_on(taken).await,
                     Some(popping) => {
                         popping.keep();
@@ -268,7 +276,8 @@ impl Client {
                 };
                 Ok(kept.map_or(Pop::Nothing, Pop::Taken))
             }
-            // The key has another type by now, unless it is that of the target.
+            // The key has changed its type since the read. In a move, the destination may be the
+            // cause.
             Err(Error::Rejected(Rejection::WrongType)) if take.to.is_none() => Ok(Pop::Conflict),
             Err(error) => Err(error),
         }
@@ -288,7 +297,7 @@ impl Client {
         Ok(Pop::Taken(Box::new(taken)))
     }
 
-    /// Reads later entries of some streams.
+    /// XREAD: reads the entries after the given IDs.
     async fn read(
         &self,
         keys: &[Bytes],
@@ -316,7 +325,7 @@ impl Client {
         Ok(reply.map(|reply| PollResult { taken: None, reply }))
     }
 
-    /// Gets entries for a consumer of a group.
+    /// XREADGROUP: delivers entries to a consumer. This writes, so it runs in a batch or solo.
     async fn read_group(
         &mut self,
         read: &Arc<GroupRead>,
@@ -325,12 +334,13 @@ impl Client {
         consistency: Consistency,
         work: &mut WorkBudget,
     ) -> Result<Option<PollResult>> {
-        // The first look also tells the group that the consumer is there.
+        // The first poll always runs the command, which registers the consumer. Later polls first
+        // check by a read that more entries are new than older clients wait for.
         if let Some(ticket) = ticket.filter(|ticket| !ticket.is_new()) {
             let found = self.values(&read.keys, consistency).await?;
             let mut may_find = false;
             for (key, (_, stream)) in read.keys.iter().zip(&found) {
-                // An error comes without entries.
+                // If the stream is gone, run the command for its error.
                 let new = stream.as_ref().map_or(usize::MAX, |stream| read.new_entries(stream));
                 let place = ticket.position(key);
                 may_find |= new > place;

@@ -31,6 +31,7 @@ pub(crate) struct Taken {
     pub(super) key: Bytes,
     pub(super) revision: u64,
     pub(super) picked: CollectionResult,
+    /// The write that undoes the pop. `None` once that is not needed, or has begun.
     put_back: Option<Operation>,
 }
 
@@ -73,7 +74,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Writes if all `guards` hold.
+    /// Writes, and returns the revision and the outcome. `None` if one of the `guards` fails.
     async fn write(
         &self,
         operation: Operation,
@@ -108,6 +109,7 @@ impl Writer {
             match self.write(operation.clone(), &guards, self.ctx).await {
                 Ok(Some((revision, outcome))) => break (revision, typed(outcome)?),
                 Ok(None) => return Ok(None),
+                // Retry with a result limit that admits one element of any size.
                 Err(error @ Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
                     operation = operation.with_room(ANY_ELEMENT_ROOM).ok_or(error)?;
                 }
@@ -117,7 +119,7 @@ impl Writer {
         Ok(Some(self.taken(key, value_type, &take, revision, picked)))
     }
 
-    /// Takes charge of elements that were popped at a revision.
+    /// Wraps elements that were popped at `revision`, with the write that puts them back.
     pub(super) fn taken(
         self,
         key: Bytes,
@@ -175,8 +177,8 @@ impl Writer {
     }
 }
 
-/// Elements that are being taken. The work goes on if the connection is cut off meanwhile, because
-/// the write may be on its way.
+/// A pop in progress. If dropped, it finishes in a new task, because its write may be in flight.
+/// Dropping the result there puts the elements back.
 pub(super) struct Taking(pub(super) Option<BoxFuture<'static, Result<Option<Taken>>>>);
 
 impl Future for Taking {

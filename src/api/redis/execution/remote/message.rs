@@ -1,5 +1,6 @@
-//! The message with a client's commands: a list of named fields. A node ignores fields that it does
-//! not know.
+//! The message in which a node sends a client's commands to the leader's batch or to another shard.
+//!
+//! A message is a list of named fields. A node ignores fields that it does not know.
 
 use bytes::Bytes;
 
@@ -22,15 +23,18 @@ use crate::{
     },
 };
 
+// The names of a message's fields. `IS_THREE` means RESP3.
 const KEYSPACE: &[u8] = b"k";
 const ROLE: &[u8] = b"o";
 const IS_THREE: &[u8] = b"3";
 const NAMES_WRITTEN: &[u8] = b"n";
 const IS_MONITORED: &[u8] = b"v";
 const LIBRARIES: &[u8] = b"f";
+// One field for each command: plain words, a transaction, or any other single step.
 const COMMAND: &[u8] = b"c";
 const TRANSACTION: &[u8] = b"t";
 const STEP: &[u8] = b"e";
+// The fields nested in `TRANSACTION` and `STEP`.
 const WORDS: &[u8] = b"";
 const SCRIPT: &[u8] = b"s";
 const READ_ONLY_SCRIPT: &[u8] = b"S";
@@ -128,7 +132,8 @@ impl RemoteCommand {
         }
     }
 
-    /// The bytes of its arguments, and the bytes that the client's node has added.
+    /// The bytes that the client has sent as arguments, and the bytes that its node has added:
+    /// conditions of WATCH, texts of scripts, and replies.
     pub(crate) fn bytes(&self) -> (usize, usize) {
         let size = |words: &[Bytes]| words.iter().map(Bytes::len).sum::<usize>();
         let of_watched = |one: &Compare| match &one.test {
@@ -207,7 +212,7 @@ pub(crate) fn unknown() -> Error {
 /// The feature level from which the leader checks [`RemoteCommands::libraries`].
 pub(crate) const LIBRARIES_LEVEL: u32 = 5;
 
-/// Neighbouring commands of a client.
+/// The whole message: consecutive commands of one client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RemoteCommands {
     /// Whether commands like these have taken long.
@@ -218,7 +223,7 @@ pub(crate) struct RemoteCommands {
     pub(crate) version: Version,
     /// Whether the answer must name the keys that were written.
     pub(crate) names_written: bool,
-    /// Whether it must have the commands that scripts have called.
+    /// Whether the answer must list the commands that scripts have called, for MONITOR.
     pub(crate) is_monitored: bool,
     /// The commands run only if the values with libraries still have these versions. A leader
     /// below [`LIBRARIES_LEVEL`] would ignore that.
@@ -226,7 +231,6 @@ pub(crate) struct RemoteCommands {
     pub(crate) commands: Vec<RemoteCommand>,
 }
 
-/// The fields of a message, without copies.
 impl RemoteCommands {
     pub(crate) fn encode(&self) -> Bytes {
         let library = |LibraryVersion { key, version }: &LibraryVersion| {

@@ -1,4 +1,4 @@
-//! Runs a command for a client of another shard, which needs a copy of a keyspace of this one.
+//! Runs a command for a client of another shard, because this shard has the command's keyspace.
 //!
 //! The connection stays with the client's node. Here, a proxy session with the same role runs the
 //! one command, and answers with the bytes of the reply.
@@ -65,10 +65,13 @@ pub(crate) async fn run(
     client.script_calls = is_monitored.then(Vec::new);
     let (role, wanted) = (client.role(), wanted.ok_or_else(unknown)?);
     client.remote_caller = caller.map(|number| Box::new(RemoteCaller::new(number, &wanted)));
+    // `reply` goes to the client. `words` is an intermediate result for the client's node.
     let (reply, words) = match wanted {
         Wanted::Commands(message) => {
             let command = RemoteCommands::decode(&message).and_then(|mut all| all.commands.pop());
             match (command.ok_or_else(unknown)?, PartitionSet::from_bytes(&partitions)) {
+                // With a set of partitions, it is this shard's part of KEYS, SCAN, DBSIZE or
+                // RANDOMKEY.
                 (RemoteCommand::One(RemoteStep::Words(words)), Some(piece)) => {
                     let found = run_with_restarts!(
                         work,
@@ -85,6 +88,7 @@ pub(crate) async fn run(
             (Some(client.run_forwarded(command, work).await?), Vec::new())
         }
         Wanted::Wait(wait) => client.poll_for_remote_client(wait, work).await?,
+        // One step of a command that uses two databases.
         Wanted::Between(step) => {
             let step = CrossDatabaseStep::of_words(&step.words).ok_or_else(unknown)?;
             let (reach, change) = (step.reach(), step.into_txn());
@@ -131,6 +135,7 @@ fn suits_batch(command: &RemoteCommand) -> bool {
 }
 
 impl Client {
+    /// Runs a command in a batch if it suits one, and otherwise solo.
     async fn run_forwarded(
         &mut self,
         command: RemoteCommand,
@@ -151,7 +156,7 @@ impl Client {
         self.transact_in_turn(&change, &reach, class, work).await
     }
 
-    /// Runs a transaction solo, and queues for the pool of long work if necessary.
+    /// Runs a transaction solo, and restarts it as a long request if necessary.
     async fn transact_in_turn(
         &mut self,
         change: &ReadModifyWrite,

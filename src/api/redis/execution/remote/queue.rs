@@ -25,8 +25,9 @@ use crate::{
 };
 
 threshold! {
-    /// The most commands for one message, and the bytes from which on no more join.
+    /// The most commands for one message.
     const MAX_COMMANDS = 256, at least 2;
+    /// From this many bytes on, no further command joins the message.
     const MANY_BYTES = 256 * 1024, at least 64;
     /// The most plain commands that are held. More of them are worth a round trip of their own.
     const MAX_HELD = 16, at least 1;
@@ -52,7 +53,7 @@ pub(crate) enum CommandOrReply {
 pub(crate) struct LeaderCommands {
     /// A partition of its shard, if the keyspace is spread.
     pub(crate) partition: u8,
-    /// Their places in the queue.
+    /// The index of each command in the queue.
     pub(crate) places: Vec<usize>,
     pub(crate) commands: Vec<RemoteCommand>,
 }
@@ -116,7 +117,8 @@ impl BatchQueue {
         }
     }
 
-    /// The next commands, in one piece for each shard. Empty if the first needs several slots.
+    /// The next commands, in one *piece* for each shard. `map` is given if the keyspace is spread.
+    /// Empty if the first command has keys in several hash slots.
     pub(crate) fn pieces(&self, map: Option<&PartitionMap>) -> Vec<LeaderCommands> {
         let mut pieces: Vec<LeaderCommands> = Vec::new();
         for (place, waiting) in self.waiting.iter().enumerate() {
@@ -156,7 +158,8 @@ impl BatchQueue {
         }
     }
 
-    /// Gives the next command the texts of its scripts. Returns false if it has them.
+    /// Replaces each SHA-1 in the next command with the script's text. Returns whether it replaced
+    /// any.
     pub(crate) fn add_text(&mut self, text: impl Fn(&str) -> Option<Bytes>) -> bool {
         let Some(CommandOrReply::Command(command, _)) = self.waiting.front_mut() else {
             return false;

@@ -2,6 +2,10 @@
 //!
 //! Each key and each Pub/Sub channel is checked against the client's role. A command that aborts
 //! falls back to the client's node, which makes the error and the audit record.
+//!
+//! `run` decodes each message, and queues it as one transaction for the batch of its keyspace. The
+//! batch calls `run_all` with its snapshot (`OptimisticTxn`), and `run_one` executes each command.
+//! A *fallback* hands commands back unapplied, and the client's node runs them in another way.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -40,7 +44,7 @@ use crate::{
 };
 
 threshold! {
-    /// A command runs solo if the replies of its batch would exceed so many bytes. The rest of the
+    /// A command falls back if the replies to its message would exceed this size. The rest of the
     /// answer is for their framing.
     const MAX_REPLY_BYTES = MAX_RUN_ANSWER_BYTES - 4096, at least 64;
 }
@@ -78,8 +82,10 @@ async fn run(
     deadline: Instant,
 ) -> Vec<Result<TxnResult>> {
     let count = messages.len();
-    // Nearly always there is only one keyspace.
+    // For each keyspace: the indexes of its messages, and their transactions. Nearly always there
+    // is only one keyspace.
     let mut queues: Vec<(KeyspaceName, Vec<usize>, Vec<QueuedTxn>)> = Vec::new();
+    // The library versions that were last found current, and the messages that depend on some.
     let (mut libraries, mut callers) = (Vec::new(), Vec::new());
     let are_current = async |libraries: &[LibraryVersion], consistency| {
         let ctx = Ctx::within(deadline.saturating_duration_since(Instant::now()));
@@ -93,7 +99,7 @@ async fn run(
         let role = login.map_or(Some(RoleId::NODE), |login| Some(login.ok()?.role));
         let mut is_outdated = false;
         if !commands.libraries.is_empty() {
-            // The commit of the batch in the message's term will confirm the lease.
+            // A lease read is enough: the batch's commit in the message's term confirms the lease.
             is_outdated = commands.libraries != libraries
                 && !are_current(&commands.libraries, Consistency::Lease).await;
             if !is_outdated {
@@ -127,7 +133,7 @@ async fn run(
             results[index] = result;
         }
     }
-    // A batch without writes has no commit.
+    // A batch without writes has no commit, so a linearizable read must confirm its libraries.
     callers.retain(|(index, _)| results[*index].as_ref().is_ok_and(|ran| ran.revision == 0));
     let confirmed = callers.iter().map(|(_, all)| are_current(all, Consistency::Linearizable));
     for ((index, _), is_confirmed) in callers.iter().zip(join_all(confirmed).await) {
@@ -157,7 +163,7 @@ pub(super) async fn run_here(
     }
 }
 
-/// Without a `role`, the commands fall back: this node does not know it, or they must not run.
+/// Wraps a message as a transaction for a batch, which runs it with the permissions of `role`.
 fn queued(
     node: &Arc<Node>,
     message: RemoteCommands,
@@ -191,15 +197,15 @@ fn run_all(
     let (mut answer, begun, mut bytes) = (RemoteReplies::default(), Instant::now(), 0);
     let (mut elapsed, now) = (Duration::ZERO, optimistic.clock());
     for (index, command) in (0..=u8::MAX).zip(&all.commands) {
+        // The number of writes in the batch before this command.
         let others = optimistic.writes();
         let done = optimistic.attempt(|optimistic| {
             let (reply, messages, calls) = run_one(node, command, all, role, optimistic, now)?;
-            // Its parts may share their memory, so it is measured before it is encoded.
+            // The parts of a reply may share memory, so check its size before encoding copies them.
             if MAX_REPLY_BYTES.reached_if(reply.encoded_bytes() > 2 * MAX_REPLY_BYTES.get()) {
                 return Err(Refusal::Fallback);
             }
             let reply = encode_reply(reply, all.version);
-            // The first one may be this large.
             let more = reply.len()
                 + published_bytes(&messages)
                 + calls.iter().map(Bytes::len).sum::<usize>();
@@ -222,6 +228,7 @@ fn run_all(
             Err(_) if answer.replies.is_empty() => return service::TxnOutcome::Fallback,
             Err(_) => break,
         }
+        // Early pops: if no later proposal can overtake this batch, blocked clients pop at once.
         if share.goes_first
             && Shortcut::EarlyPops.is_on()
             && node.wait_queues.clients() > 0
@@ -241,7 +248,7 @@ fn run_all(
     service::TxnOutcome::Done(answer.encode())
 }
 
-/// Lets blocked clients pop what a command has written, which follows the writes of `others`.
+/// Lets blocked clients pop what a command has written. `others` counts the writes before its own.
 fn wake_blocked(
     node: &Node,
     keyspace: &KeyspaceName,
@@ -261,6 +268,7 @@ fn published_bytes(messages: &[Published]) -> usize {
     messages.iter().map(|one| one.channel.len() + one.message.len()).sum()
 }
 
+/// Runs one command of the message `all` on the batch's snapshot, and checks its permissions.
 fn run_one(
     node: &Node,
     command: &RemoteCommand,
@@ -272,7 +280,8 @@ fn run_one(
     // Without credentials there is only one role, whichever release the client's node runs.
     let role = all.role.as_deref().or_else(|| node.access.only_role());
     let plan = match command {
-        // The client's node has checked the arguments, and finds out what is wrong.
+        // If the arguments are invalid, the command falls back, and the client's node makes the
+        // error.
         RemoteCommand::One(one) => step(node, one, role)?.plan(),
         RemoteCommand::Transaction { steps, watched } => {
             let steps = steps.iter().map(|one| step(node, one, role));
@@ -283,6 +292,7 @@ fn run_one(
     let keyspace = all.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
     let allows_all = node.access.allows_all(role_id) || planted::has(Bug::UncheckedBatch);
     let mut aborted = None;
+    // In a spread keyspace, this shard must serve the partition of the command's keys.
     let spread = optimistic.spread().filter(|(_, has_slot_rule)| *has_slot_rule);
     let reach = spread.map(|(served, _)| (served, command.reach()));
     if reach.as_ref().is_some_and(|(served, reach)| !(reach.partitions() - *served).is_empty()) {
@@ -300,7 +310,7 @@ fn run_one(
         checked = checked.within(reach);
     }
     let reply = WorkBudget::default().run(|| plan.run(&mut checked, &mut caller));
-    // A range must show one partition, and the copy of the batch has many.
+    // A read of a range must see one partition, but the batch's snapshot has many.
     if aborted.is_some() || reach.is_some() && !optimistic.is_complete() {
         return Err(Refusal::Fallback);
     }
@@ -324,7 +334,7 @@ impl RemoteCommand {
     }
 }
 
-/// A command as a step of a transaction.
+/// Prepares a step, and finds its script in this node's cache if it names one.
 fn step(
     node: &Node,
     step: &RemoteStep,
@@ -343,7 +353,7 @@ fn step(
         .map_err(|_| Refusal::NeedsText)
 }
 
-/// The same for a step that needs no script of this node; `None` for others.
+/// Prepares a step that needs no lookup of a script; `None` for any other step, or an invalid one.
 pub(super) fn resolved_step(step: &RemoteStep) -> Option<PreparedCommand> {
     let words = match step {
         RemoteStep::Words(words) => words,

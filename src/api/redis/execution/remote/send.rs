@@ -33,8 +33,8 @@ use crate::{
 };
 
 threshold! {
-    /// A command runs solo if the client's node has added more to it: watched fields, the replies
-    /// of INFO, or the text of a function.
+    /// A command runs solo if the client's node has added more bytes than this to it: watched
+    /// fields, the replies of INFO, or the text of a function.
     const MAX_ADDED_BYTES = 256 * 1024, at least 64;
 }
 
@@ -50,7 +50,7 @@ impl Origin<'_> {
         matches!(self, Self::Remote(RemoteCommand::Transaction { watched, .. }) if !watched.is_empty())
     }
 
-    /// The words of a single command that looks at all keys.
+    /// The arguments, if this is a single KEYS, SCAN, DBSIZE or RANDOMKEY.
     fn survey(&self) -> Option<&[Bytes]> {
         let words = match self {
             Self::Command(words) => words,
@@ -77,15 +77,15 @@ impl RemoteCommand {
 }
 
 impl Client {
-    /// Runs commands in a batch, as far as the batch takes them. Returns the replies to those that
-    /// have run. Each piece goes to the leader of a partition, all at the same time. None runs
-    /// unless the `libraries` are [current](RemoteCommands::libraries).
+    /// Sends each piece to the batch of its partition's leader, all at the same time. Returns for
+    /// each piece the replies of the commands that have run; the batch may stop before the last
+    /// one. None runs unless the `libraries` are [current](RemoteCommands::libraries).
     pub(crate) async fn run_batched(
         &mut self,
         pieces: Vec<PartitionCommands>,
         libraries: &[LibraryVersion],
     ) -> Vec<Result<RemoteReplies>> {
-        // They may read any field of a watched hash.
+        // These commands may read any field of a watched hash, so WATCH must compare whole keys.
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (begun, this) = (Instant::now(), &*self);
         let send = async |PartitionCommands { partition, commands }: PartitionCommands| {
@@ -99,6 +99,7 @@ impl Client {
         };
         let sent: Vec<Result<_>> = join_all(pieces.into_iter().map(send)).await;
         let mut messages = Vec::new();
+        // Record each result: costs, metrics, written keys, and Pub/Sub messages of scripts.
         let mut note = |(classes, result): (Vec<CostClass>, TxnResult)| {
             let mut replies = RemoteReplies::decode(&result.answer);
             for (index, class) in (0..=u8::MAX).zip(classes).take(replies.replies.len()) {
@@ -147,12 +148,14 @@ impl Client {
         }
     }
 
-    /// Sends a message to the leader's batch, or else to that of this node.
+    /// Sends a message to the leader's batch. Uses a batch of this node instead if the message has
+    /// a PUBLISH, or the leader cannot run it yet.
     async fn send(&self, partition: u8, message: RemoteCommands) -> Result<TxnResult> {
         let (frontend, ctx) = (&self.node.frontend, self.ctx());
         frontend.check_keyspace(&self.keyspace, ctx).await?;
         let caller = self.remote_caller.as_ref().map(|caller| caller.number);
         if !message.commands.iter().any(RemoteCommand::publishes) {
+            // Whether the message needs a newer leader than one of release 0.3.
             let is_checked = !message.commands.iter().all(release_0_3::leader_understands);
             let (keyspace, commands) = (&self.keyspace, message.encode());
             match frontend
@@ -164,7 +167,8 @@ impl Client {
             }
         }
         if caller.is_some() {
-            // This node's batch would log no number.
+            // The caller of a proxy session finds a lost reply by its write number, which this
+            // node's batch would not log.
             return Ok(TxnResult::FALLBACK);
         }
         Box::pin(run_here(&self.node, message, ctx)).await
@@ -191,6 +195,7 @@ impl Client {
         run_anywhere(SoloTxn { client: self, change, origin, writes, reach, class, work }).await
     }
 
+    /// Has a proxy session on the `owner` run the command. `None` if routing must begin again.
     async fn transact_at(
         &mut self,
         owner: Owner,

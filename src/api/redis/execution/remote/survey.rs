@@ -1,4 +1,5 @@
-//! KEYS, SCAN, DBSIZE and RANDOMKEY in a spread keyspace.
+//! KEYS, SCAN, DBSIZE and RANDOMKEY in a spread keyspace. Such a command is a *survey*, and a
+//! *piece* is a set of partitions that one shard owns.
 //!
 //! Each shard runs the command on its partitions, and the client's node joins the replies. So each
 //! partition counts once, at its own moment. Clients of Redis Cluster ask every primary themselves,
@@ -61,9 +62,10 @@ impl Client {
     ) -> Result<Reply> {
         let mut all = PartitionSet::ALL;
         match self.node.frontend.partition_map(&self.keyspace) {
-            // These clients ask every primary, also those without slots.
+            // Clients of Redis Cluster ask every primary, also those without slots.
             Some(map) if self.port != Port::Usual => all = map.own(),
             Some(map) if map.has_slot_rule() => {}
+            // One shard has all keys.
             _ => {
                 let (reach, class) = (&Reach::Partitions(all), CostClass::of(self.role(), words));
                 let txn =
@@ -75,6 +77,7 @@ impl Client {
                 }
             }
         }
+        // The arguments may restrict the command to some partitions.
         let all = all & partitions_of(words);
         let reply = match &words[0].to_ascii_lowercase()[..] {
             b"scan" => self.scan_pieces(words, all, work).await?,
@@ -102,7 +105,7 @@ impl Client {
         })
     }
 
-    /// Asks the shard of a random partition first, so shards count by their size.
+    /// Asks the owner of a random partition first, so shards are weighted by their partitions.
     async fn random_key(
         &mut self,
         words: &[Bytes],
@@ -119,8 +122,9 @@ impl Client {
         Ok(Ok(Reply::Null))
     }
 
-    /// The cursor visits the partitions in their order. One step takes those that follow each other
-    /// on one shard.
+    /// SCAN. The cursor visits the partitions in their order, and each call covers a `run` of
+    /// consecutive partitions on one shard. Goes on until it finds keys, or a shard returns a
+    /// cursor.
     async fn scan_pieces(
         &mut self,
         words: &[Bytes],
@@ -135,10 +139,12 @@ impl Client {
             let piece = self.node.frontend.piece_with(&self.keyspace, left, first);
             let run = left.iter().take_while(|one| piece.has(*one));
             let run: PartitionSet = run.take(if goes_alone { 1 } else { usize::MAX }).collect();
-            // A scan that begins finds a prefix with few keys at once.
+            // Send cursor 0 to begin a run: only then does a scan find a prefix with few keys at
+            // once.
             let begins = cursor.is_at_beginning() || cursor.partition() != first;
             words[1] = if begins { 0 } else { cursor.0 }.to_string().into();
             keys = match self.ask(&words, run, work).await {
+                // The run has several owners by now. Retry with its first partition alone.
                 Err(error) if error.apart().is_some() && !goes_alone => {
                     goes_alone = true;
                     continue;
@@ -146,6 +152,7 @@ impl Client {
                 Ok(Err(reply)) => return Ok(Err(reply)),
                 found => found?.unwrap_or_default(),
             };
+            // The first word of the flattened reply is the next cursor.
             let next = keys.first().and_then(|next| cursor_in(next)).ok_or_else(wrong_answer)?;
             keys.remove(0);
             if next != 0 {
@@ -156,7 +163,7 @@ impl Client {
         Ok(Ok(page(left.first().map_or(0, |next| ScanCursor::at(next).0), keys)))
     }
 
-    /// The reply of partitions that one shard has.
+    /// Runs the command on one piece, on whichever shard owns it.
     async fn ask(
         &mut self,
         words: &[Bytes],
@@ -166,7 +173,7 @@ impl Client {
         run_anywhere(PieceSurvey { client: self, words, piece, work }).await
     }
 
-    /// The reply of partitions that this shard has.
+    /// Runs the command on a piece that this shard owns.
     pub(super) async fn scan_local_partitions(
         &mut self,
         words: &[Bytes],

@@ -1,4 +1,5 @@
-//! How a client caches what it reads. `client_tracking` has the commands for it.
+//! One client's settings for client-side caching (CLIENT TRACKING and CLIENT CACHING). `tracking`
+//! has the node's table of tracked keys, and `commands::client_tracking` the commands.
 
 use std::{mem::take, sync::Arc};
 
@@ -61,7 +62,8 @@ impl Caching {
         prefixes.map(|prefix| PREFIX_BYTES + prefix.len()).sum()
     }
 
-    /// Whether the client caches the replies to the next command.
+    /// Whether to track the keys that the next command reads. Consumes a preceding CLIENT CACHING.
+    /// Always false with BCAST, which tracks prefixes instead.
     pub(crate) fn takes_next(&mut self) -> bool {
         let is_chosen = take(&mut self.is_chosen);
         self.options.prefixes.is_none()

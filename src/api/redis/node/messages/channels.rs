@@ -1,4 +1,4 @@
-//! Channels: which clients of this node have subscribed to what.
+//! Pub/Sub and MONITOR: which clients of this node have subscribed to what.
 //!
 //! # Purpose
 //! [`Channels`] delivers messages to the subscribers on this node. They come from clients of this
@@ -47,18 +47,19 @@ const MAX_SUBSCRIPTIONS: usize = 16 * 1024;
 const MAX_PATTERNS: usize = 1024;
 /// What a subscription takes besides its name, in bytes.
 const SUBSCRIPTION_BYTES: usize = 256;
-/// How often and how long a producer of messages pauses at most while the node sends a backlog.
+/// The most pauses of a publisher before one message, while the node sends a backlog.
 const MAX_PAUSES: usize = 50;
 const PAUSE: Duration = Duration::from_millis(1);
 /// The most pauses for all messages of a transaction, or of a call of another member. That member
 /// must not take this node for stalled.
 const MAX_BURST_PAUSES: usize = 250;
-/// Each message takes back one of these pauses for so many of its bytes.
+/// A message refunds one pause of its burst for each multiple of this size.
 const BYTES_PER_PAUSE: usize = 8 * 1024;
 /// What the names of all channels for notifications begin with.
 const NOTIFICATIONS: &[u8] = b"__key";
 
-/// What the name of a sharded channel begins with inside the cluster.
+/// The prefix that keeps the channels of sharded Pub/Sub apart from the others. Clients never see
+/// it.
 const SHARDED: &[u8] = b"\0sharded\0";
 
 /// What a client subscribes to.
@@ -68,7 +69,7 @@ pub(crate) enum Kind {
     Pattern,
 }
 
-/// The channel for SPUBLISH with this name. It has nothing to do with the usual one.
+/// The internal name of the sharded channel `name`.
 pub(crate) fn sharded(name: &[u8]) -> Bytes {
     [SHARDED, name].concat().into()
 }
@@ -98,7 +99,8 @@ pub(crate) struct Notice<'a> {
     keyspace: &'a str,
     key: &'a [u8],
     is_notification: bool,
-    /// Whether another shard has the key's partition.
+    /// Whether another shard has the key's partition. Clients of Redis Cluster then get the
+    /// notification from that shard, and not from this node.
     is_elsewhere: bool,
 }
 
@@ -135,7 +137,7 @@ pub(crate) struct BurstPauses(usize);
 pub(crate) struct Channels {
     access: Arc<Access>,
     topics: Mutex<Topics>,
-    /// Locked after `topics`.
+    /// Lets all inboxes share one delivery. Locked after `topics`.
     fanout: Mutex<Fanout<Delivery>>,
     /// The subscriptions on other members.
     pub(crate) all_subscriptions: Arc<Subscriptions>,
@@ -259,7 +261,7 @@ impl Channels {
         self.is_monitored.load(Relaxed)
     }
 
-    /// Sends the clients that have sent MONITOR a line.
+    /// Sends a line to the clients that have sent MONITOR, if their role may see all commands.
     pub(crate) fn show(&self, line: Bytes) {
         let topics = self.topics.lock();
         let message = Message::line(line, &self.unread);
@@ -283,7 +285,8 @@ impl Channels {
         )))
     }
 
-    /// Tells whether a role may get the message. Most subscribers have the same role.
+    /// Returns a test whether a subscriber may get the message. It caches the result for the last
+    /// role, because most subscribers have the same one.
     fn may_read(&self, notice: &Notice<'_>) -> impl FnMut(&Inbox) -> bool {
         let (access, keyspace, key) = (&self.access, notice.keyspace, notice.key);
         let mut last = None;
@@ -318,7 +321,8 @@ impl Channels {
         count
     }
 
-    /// Queues a delivery, which is created only if it has a recipient. Returns their number.
+    /// Queues one delivery for all recipients, and returns their number. Calls `delivery` only if
+    /// there is one.
     fn enqueue<'a>(
         &self,
         recipients: impl Iterator<Item = &'a Arc<Inbox>>,
@@ -368,6 +372,7 @@ impl Channels {
         .await;
     }
 
+    /// Sleeps while `has_backlog` holds, within the limits on pauses.
     async fn pace(&self, pauses: &mut BurstPauses, has_backlog: impl Fn(&Topics) -> bool) {
         for _ in 0..MAX_PAUSES.min(MAX_BURST_PAUSES - pauses.0) {
             if self.unread.held() <= BACKLOG_BYTES || !has_backlog(&self.topics.lock()) {
@@ -383,6 +388,8 @@ impl Channels {
         self.make_room(&self.topics.lock());
     }
 
+    /// Disconnects the slowest subscribers while unread messages exceed their limit, unless the
+    /// node has free memory for a burst.
     fn make_room(&self, topics: &Topics) {
         let has_free_memory = || {
             memory::watermarks().is_some_and(|marks| {

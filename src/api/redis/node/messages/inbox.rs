@@ -29,9 +29,9 @@ use crate::{
 
 /// The most bytes of messages that wait for one subscriber. A single message always fits.
 const MAX_UNREAD_BYTES: usize = 8 * 1024 * 1024;
-/// So many messages above 2 MiB may wait besides.
+/// The limit grows by this many times the size of the largest message above 2 MiB.
 const LARGE_MESSAGES: usize = 3;
-/// From so many unread bytes on, a subscriber has a backlog.
+/// Above this many unread bytes, a subscriber has a backlog.
 pub(super) const BACKLOG_BYTES: usize = 1024 * 1024;
 /// How long a connection may take to send the messages that it has taken.
 const SEND_TIME: Duration = Duration::from_millis(20);
@@ -136,7 +136,7 @@ pub(crate) struct Inbox {
 }
 
 struct UnreadMessages {
-    /// The bytes of the largest large message since none has waited.
+    /// The size of the largest message above 2 MiB since the inbox was last empty, or 0.
     largest: usize,
     role: RoleId,
     messages: FanoutQueue<Delivery>,
@@ -240,7 +240,7 @@ impl Inbox {
         }
     }
 
-    /// Takes the next messages: as many as have `most` bytes, or one.
+    /// Takes the next messages, up to `most` bytes but at least one.
     pub(crate) fn take(&self, most: usize) -> Vec<Arc<Delivery>> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         let mut waiting = self.waiting.lock();

@@ -20,7 +20,7 @@ use crate::{
 const MAX_BYTES: usize = 256 * 1024;
 /// What a key takes besides its bytes.
 const KEY_BYTES: usize = 96;
-/// Where version 2 of the protocol expects these messages.
+/// The Pub/Sub channel on which RESP2 clients get invalidations.
 pub(crate) const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// What waits for one client.

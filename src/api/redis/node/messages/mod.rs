@@ -1,9 +1,11 @@
-//! Messages to clients: of channels, and about keys that have changed.
+//! Messages that a node pushes to its clients.
 //!
-//! `channels` knows the subscribers of this node, `subscriptions` those of the others, and `inbox`
-//! has what waits for one of them. `tracking` knows which clients cache which keys, `caching` how a
-//! client does it, and `invalidations` has what waits for one of them. `notifications` follows all
-//! changes of keys for both, and `spread` those of a spread keyspace.
+//! - Pub/Sub: `channels` has the subscribers of this node, and `subscriptions` those of other
+//!   members. `inbox` queues the messages of one subscriber, and `fanout` lets inboxes share them.
+//! - Client-side caching: `tracking` knows which clients cache which keys. `caching` has one
+//!   client's settings, and `invalidations` its unsent messages.
+//! - `notifications` watches the changes of keys for both, and for blocked clients. `spread` does
+//!   so for a spread keyspace.
 
 pub(crate) mod caching;
 pub(crate) mod channels;

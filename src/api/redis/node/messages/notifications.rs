@@ -1,4 +1,5 @@
-//! Notifications of changed keys, on the channels that Redis uses for them.
+//! Watches the changes of keys, and turns them into keyspace notifications. The same changes
+//! invalidate client-side caches (`Tracking`) and wake blocked clients (`WaitQueues`).
 //!
 //! # Purpose
 //! Every node knows all changes of all keys, in order ([`Frontend::watch`]). So each node notifies
@@ -10,10 +11,11 @@
 //! has none, because each watch costs shard 0 work at every write.
 //!
 //! # Invariants
-//! - The node watches the changes only while a client has subscribed to such a channel.
+//! - The node watches the changes only while a client subscribes to such a channel, tracks keys, or
+//!   is blocked.
 //! - A subscriber gets all notifications of the changes after its subscription, or it loses its
 //!   connection. While the node hears from no leader, the notifications wait.
-//! - A watch that begins late begins at a [known position](super::starts), or its subscribers lose
+//! - A watch that begins late begins at a known position (`WatchStarts`), or its subscribers lose
 //!   their connections.
 //! - Lost changes of one database do not affect the subscribers of other databases.
 //!
@@ -64,12 +66,13 @@ pub(crate) struct Notifications {
     pub(super) channels: Arc<Channels>,
     pub(super) tracking: Arc<Tracking>,
     pub(super) wait_queues: Arc<WaitQueues>,
-    /// Each client that subscribes or tracks keys has a copy, which counts it.
+    /// A reference count: each client that subscribes or tracks keys holds a clone.
     listeners: Arc<()>,
     /// The same for blocked clients, which need only the changes of their keys.
     waiters: Arc<()>,
+    /// The partitions of spread databases that clients need.
     pub(super) demand: Demand,
-    /// Locked while they begin or end.
+    /// Whether a task watches the changes. Locked while that task begins or ends.
     is_running: Mutex<bool>,
 }
 
@@ -122,6 +125,7 @@ impl Notifications {
         Arc::strong_count(&self.listeners) > 1
     }
 
+    /// Spawns the task that watches the changes, unless it runs already.
     async fn start(self: &Arc<Self>, timeout: Duration) -> Result<()> {
         let turn = time::timeout(timeout, self.is_running.lock()).await;
         let mut is_running = turn.map_err(|_| not_yet())?;
@@ -149,7 +153,7 @@ impl Notifications {
         all
     }
 
-    /// Those that are created or used, with the ids of their keyspaces.
+    /// The number and the keyspace id of each database that has been created or used.
     fn keyspaces(&self) -> Vec<(u32, u32)> {
         let keyspaces = self.cluster.all_keyspaces();
         let numbers = keyspaces.iter().filter_map(|keyspace| {
@@ -160,8 +164,8 @@ impl Notifications {
         std::iter::once((0, 0)).chain(numbers).take(most).collect()
     }
 
-    /// Ends the notifications if no client wants them. A client that begins meanwhile waits for the
-    /// lock.
+    /// Returns true, after calling `end`, if no client needs the notifications any more. A client
+    /// that begins meanwhile waits for the lock.
     async fn have_ended(&self, end: impl FnOnce()) -> bool {
         let mut is_running = self.is_running.lock().await;
         *is_running = self.has_listeners() || Arc::strong_count(&self.waiters) > 1;
@@ -203,11 +207,12 @@ fn not_yet() -> Error {
     Error::Unavailable("this node cannot send keyspace notifications yet; try again".into())
 }
 
-/// A watch for each database, because they may be on several shards.
+/// One watch for each database, for a cluster with several shards.
 struct Apart {
     shared: Arc<Notifications>,
-    /// Each task ends with its database.
+    /// The task of each database, by its number. It ends when the database is dropped.
     tasks: BTreeMap<u32, JoinHandle<()>>,
+    /// The position at which the watch of each new keyspace must begin.
     starts: WatchStarts,
 }
 
@@ -247,6 +252,7 @@ impl Apart {
                 Ok(_) | Err(_) => continue,
             };
             starts.take(id);
+            // The start is unknown, so changes may have been missed.
             if after.is_none() {
                 shared.channels.lose_notifications(&notifier.databases);
             }
@@ -273,18 +279,20 @@ impl Apart {
     }
 }
 
-/// Turns the changes of keys into messages.
+/// One watch, whose changes it turns into messages: of all databases, or of one with several
+/// shards.
 struct Notifier {
     shared: Arc<Notifications>,
     /// The numbers of the databases that it watches.
     databases: Vec<u32>,
-    /// The same by the ids of their keyspaces.
+    /// The database number of each watched keyspace id.
     numbers: BTreeMap<u32, u32>,
     watch: RunningWatch,
-    /// When it last looked for other databases. Those that are new since have no changes before
-    /// this position.
+    /// The time and the position of the last check for new databases. A database that is created
+    /// later has no changes before this position.
     looked_at: (Instant, Position),
-    /// Changes of these keyspaces up to this position are known already.
+    /// The `numbers` and the position of the previous watch. A restarted watch begins earlier, and
+    /// skips the changes of these keyspaces up to this position.
     known: (BTreeMap<u32, u32>, Position),
     /// Whether a shard has said that a database is spread, which this node may not know yet.
     is_spread: bool,
@@ -322,6 +330,7 @@ impl Notifier {
     /// Notifies of all databases until no client wants it.
     async fn run(mut self) {
         loop {
+            // The cluster has become sharded: go on with one watch for each database.
             if !self.shared.frontend.has_common_change_order() {
                 let starts = WatchStarts::after_common_watch(
                     &self.shared.frontend,
@@ -362,8 +371,8 @@ impl Notifier {
         }
     }
 
-    /// Goes on in the keyspace that has adopted its only database, if there is one. That keyspace
-    /// has the earlier changes, too.
+    /// If a created keyspace has replaced (*adopted*) the watched database, watches that keyspace,
+    /// which has the earlier changes too. Returns whether it does.
     async fn follow_adoption(&mut self) -> bool {
         if !is_database(self.watch.ranges()[0].keyspace) {
             return false;
@@ -410,7 +419,7 @@ impl Notifier {
         true
     }
 
-    /// Watches these databases. If that fails, the next look for changes shows it again.
+    /// Replaces the watch with one of these databases. If that fails, `run` tries again later.
     async fn restart(&mut self, databases: Vec<u32>, after: Option<Position>) {
         if let Some(next) = self.successor(databases, after).await {
             let mut known = std::mem::take(&mut self.numbers);
@@ -421,6 +430,7 @@ impl Notifier {
         }
     }
 
+    /// A new notifier for these databases; `None`, after a pause, if its watch cannot begin.
     async fn successor(&self, databases: Vec<u32>, after: Option<Position>) -> Option<Self> {
         let next = Self::new(&self.shared, databases, after, Ctx::DEFAULT_TIMEOUT).await;
         if let Err(error) = &next {
@@ -445,7 +455,7 @@ impl Notifier {
     }
 
     /// Notifies up to `end` for each database whose changes the history still has. Returns the
-    /// others, which it finds by bisection.
+    /// other databases, which it finds by bisection.
     async fn salvage(&self, end: Position) -> Vec<u32> {
         let mut failed = vec![(self.watch.ranges(), self.watch.position())];
         let mut lost = Vec::new();
@@ -488,6 +498,7 @@ impl Notifier {
         self.shared.follow(&self.databases, PartitionSet::ALL, position);
     }
 
+    /// Tells client-side caching that changes may be missed from now on.
     fn lose(&self) {
         self.shared.tracking.lose(&self.databases, PartitionSet::ALL);
     }

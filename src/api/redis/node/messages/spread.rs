@@ -1,4 +1,5 @@
-//! Notifications of a spread database.
+//! Notifications of a spread database, whose partitions are on several shards. To *follow* a
+//! partition is to watch its changes, on whichever shard owns it.
 //!
 //! The changes of all partitions are the writes of all shards. So the node follows them all only
 //! while a client subscribes or tracks keys. For blocked clients, it follows only the partitions of
@@ -25,9 +26,9 @@ pub(super) struct Demand(watch::Sender<BTreeMap<u32, Needed>>);
 
 #[derive(Default)]
 struct Needed {
-    /// Those in which clients have recently begun to wait.
+    /// The partitions in which a client has blocked since the last `LINGER` tick.
     recent: PartitionSet,
-    /// Those of which no change can be missed silently any more.
+    /// The partitions that are followed: each later change arrives, or is reported as missed.
     begun: PartitionSet,
 }
 
@@ -42,7 +43,7 @@ impl Demand {
         }
     }
 
-    /// Has the partitions of these keys followed, if the database is spread.
+    /// Asks for the partitions of these keys to be followed, if the database is spread.
     pub(super) fn keys(&self, database: u32, keys: &[Bytes]) {
         self.0.send_if_modified(|all| {
             let Some(Needed { recent, .. }) = all.get_mut(&database) else { return false };
@@ -57,7 +58,7 @@ impl Demand {
         self.0.send_modify(BTreeMap::clear);
     }
 
-    /// Runs `change` under the lock. Those who wait are woken if further partitions have begun.
+    /// Runs `change` under the lock. Wakes the callers of `all` if `begun` has grown.
     fn update(&self, database: u32, change: impl FnOnce(&mut Needed)) {
         self.0.send_if_modified(|all| {
             let Some(needed) = all.get_mut(&database) else { return false };
@@ -87,7 +88,8 @@ impl SpreadNotifier {
         keyspace: u32,
         after: Option<Position>,
     ) -> Self {
-        // A client that the queues do not show yet finds this.
+        // Register before reading the wait queues, so that a client that blocks meanwhile is not
+        // missed.
         shared.demand.0.send_modify(|all| _ = all.insert(database, Needed::default()));
         let ctx = Ctx::within(SHARD_PATIENCE);
         let mut new = Self {
@@ -152,12 +154,14 @@ impl SpreadNotifier {
         match position {
             Some(position) => {
                 shared.follow(&[database], partitions, position);
+                // Blocked clients may have missed changes of partitions that only now arrive.
                 let new = partitions - self.arriving;
                 if !new.is_empty() {
                     shared.wait_queues.wake_all(database, new);
                 }
                 self.arriving |= partitions;
             }
+            // The shard of these partitions is unavailable.
             None => {
                 shared.tracking.lose(&[database], partitions);
                 self.arriving -= partitions;

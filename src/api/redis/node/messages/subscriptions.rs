@@ -1,17 +1,18 @@
-//! The subscriptions on other members, so that clients see those of the whole cluster.
+//! Replicates subscriber counts between members, so that clients see those of the whole cluster.
 //!
 //! # Purpose
 //! PUBLISH replies with the number of clients that get the message, and must not wait for other
-//! nodes. So the members tell each other how many subscribers each channel has.
+//! nodes. So the members tell each other how many subscribers each channel and pattern has.
 //!
 //! # Flow
-//! A node numbers its changes, and sends each member those after the last one that the member
-//! knows. A member that has started again knows none, and gets all subscriptions.
+//! A node numbers the changes of its counts. It sends each member the changes after the last one
+//! that this member has acknowledged. A restarted member knows none, and gets all counts. The
+//! message is `subscriptions START AFTER LAST`, and then `KIND NAME COUNT` for each change.
 //!
 //! # Invariants
 //! - No command waits for a member. A count may be some milliseconds late.
-//! - What a member has told counts until it has been silent for [`SILENCE`]. So the subscribers of
-//!   a dead member go.
+//! - A member's counts expire after it has been silent for [`SILENCE`]. So the subscribers of a
+//!   dead member disappear.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,15 +37,16 @@ use crate::{
 
 /// The first word of a message with subscriptions.
 pub(crate) const SUBSCRIPTIONS: &[u8] = b"subscriptions";
-/// How often a node with subscribers tells that it is there.
+/// How often a node sends a message even without changes, once it has had a subscriber.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// What a member has told counts for so long.
+/// How long a member's counts stay valid after its last message.
 const SILENCE: Duration = Duration::from_secs(5);
 /// How long a member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The most bytes of names in a message. One name always fits.
 const MAX_BYTES: usize = 1024 * 1024;
-/// So many ended subscriptions are kept beside the present ones, to tell their end.
+/// Topics without subscribers stay until the numbering restarts, so that members learn of their
+/// end. It restarts when they exceed half of all topics by this number.
 const MAX_ENDED: usize = 1000;
 
 /// What a client subscribes to.
@@ -53,37 +55,42 @@ type Topic = (Kind, Bytes);
 /// The subscriptions on this node as the others must know them, and those on the others.
 pub(crate) struct Subscriptions {
     own: Mutex<Own>,
-    /// The number of the last change.
+    /// The number of this node's last change.
     last: watch::Sender<u64>,
+    /// By the id of the member.
     others: Mutex<BTreeMap<u64, Told>>,
 }
 
 /// The subscriptions on this node.
 struct Own {
-    /// Tells these numbers from those before.
+    /// A random id of this numbering of changes. A member that has another one needs all counts.
     start: u64,
-    /// The number of subscribers of each, with the number of its last change.
+    /// For each topic: the number of its last change, and its count of subscribers.
     topics: BTreeMap<Topic, (u64, usize)>,
+    /// Each topic by the number of its last change.
     by_change: BTreeMap<u64, Topic>,
-    /// How many have no subscriber any more.
+    /// How many `topics` have no subscriber any more.
     ended: usize,
 }
 
-/// What a member has told.
+/// The subscriber counts of another member.
 struct Told {
+    /// When its last message arrived.
     at: Instant,
+    /// The id of its numbering.
     start: u64,
+    /// The number of its last change that has arrived.
     last: u64,
     channels: BTreeMap<Bytes, usize>,
     patterns: BTreeMap<Bytes, (Pattern, usize)>,
 }
 
-/// What a member knows of this node.
+/// How far a member knows this node's changes: up to `last` in the numbering `start`.
 #[derive(Clone, Copy, Default)]
 struct Known {
     start: u64,
     last: u64,
-    /// When to tell it again, even without a change.
+    /// When to send the next message; `None` for at once.
     next: Option<Instant>,
 }
 
@@ -103,7 +110,7 @@ impl Own {
         self.by_change.insert(change, topic);
     }
 
-    /// The changes after those that a member knows: their words, and the number of the last one.
+    /// The message with the changes that a member lacks, and the number of the last change in it.
     fn news(&self, known: Known, last: u64) -> (Vec<Bytes>, u64) {
         let after = if known.start == self.start { known.last } else { 0 };
         let (mut words, mut bytes, mut until) = (Vec::new(), 0, last);
@@ -135,7 +142,7 @@ impl Told {
         match (kind, count) {
             (b"pattern", 0) => drop(self.patterns.remove(&name)),
             (b"pattern", _) => {
-                // A longer one is none of a member.
+                // No member accepts a pattern that fails here.
                 if let Ok(pattern) = Pattern::new(&name) {
                     self.patterns.insert(name, (pattern, count));
                 }
@@ -158,7 +165,7 @@ impl Subscriptions {
         let mut last = *self.last.borrow() + 1;
         own.set((kind, name.clone()), count, last);
         if own.ended > MAX_ENDED + own.topics.len() / 2 {
-            // The members get the present ones again.
+            // Restart the numbering without the ended topics. The members then get all counts.
             let before = std::mem::replace(&mut *own, Own::new());
             for (topic, (_, count)) in before.topics.into_iter().filter(|(_, (_, n))| *n > 0) {
                 last += 1;
@@ -168,8 +175,8 @@ impl Subscriptions {
         self.last.send_replace(last);
     }
 
-    /// Hears what a member tells. Returns its last change that is known here, which is 0 if others
-    /// are missing before the new ones.
+    /// Applies a member's message, without its first word. Returns the number of the member's last
+    /// change that this node has, or 0 after a gap. `None` if the message is malformed.
     pub(crate) fn hear(&self, from: u64, words: &[Bytes]) -> Option<u64> {
         let parse = |word: &Bytes| std::str::from_utf8(word).ok()?.parse::<u64>().ok();
         let [start, after, last, topics @ ..] = words else { return None };
@@ -222,7 +229,8 @@ impl Subscriptions {
         }
     }
 
-    /// Tells the other members of this node's subscriptions, for ever.
+    /// Sends this node's changes to the other members, for ever. Each has at most one call in
+    /// flight.
     pub(crate) async fn tell(&self, cluster: &dyn ClusterView) {
         let (mut known, mut calls) = (BTreeMap::<u64, Known>::new(), FuturesUnordered::new());
         let mut busy = BTreeSet::new();
@@ -253,7 +261,7 @@ impl Subscriptions {
         }
     }
 
-    /// Tells a member what it does not know.
+    /// Sends a member the changes that it lacks. Returns its id, and its new progress.
     async fn tell_one(
         &self,
         cluster: &dyn ClusterView,

@@ -41,7 +41,7 @@ const KEY_BYTES: usize = 192;
 const READER_BYTES: usize = size_of::<u64>();
 /// The most keys that the table looks at to make room for a new one.
 const MAX_TRIES: usize = 64;
-/// The most changes that are remembered until they have come a second time.
+/// The most entries of `Table::notified`. Beyond that, a client may be notified twice of a change.
 const MAX_NOTIFIED: usize = 2000;
 
 /// A key with the number of its database.
@@ -70,17 +70,18 @@ pub(crate) struct Tracking {
 #[derive(Default)]
 struct Table {
     clients: BTreeMap<u64, Tracker>,
-    /// The clients that may have cached a key, in order.
+    /// For each key, the sorted ids of the clients that may have cached it.
     readers: BTreeMap<TrackedKey, Vec<u64>>,
-    /// The clients that want to know of all keys with a prefix.
+    /// For each BCAST prefix, the ids of its clients.
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
     /// Counts the bytes of `readers`.
     held: Arc<SoftLimit>,
-    /// Where to look next for a key that makes room.
+    /// The clock hand of `make_room`: the key that it has tried to evict last.
     hand: Option<TrackedKey>,
-    /// The databases whose changes arrive, each with the partitions whose changes do.
+    /// The *followed* partitions of each database: those whose changes arrive at this node.
     databases: BTreeMap<u32, PartitionSet>,
-    /// The latest changes of keys that the clients know. Each change comes twice, in any order.
+    /// The last change of each key that clients were notified of. A local write is reported by
+    /// `wrote` and by `changed`, in any order, and this suppresses the second message.
     notified: BTreeMap<TrackedKey, Notified>,
 }
 
@@ -112,11 +113,11 @@ struct Tracker {
 /// What a client wants to know.
 #[derive(Clone, Default)]
 pub(crate) struct TrackingOptions {
-    /// The client that gets the messages, if it is another one.
+    /// REDIRECT: the client that gets the messages, if it is another one.
     pub(crate) target: Option<Arc<ClientHandle>>,
-    /// Set if the client wants to know of all keys with these prefixes, whatever it reads.
+    /// BCAST: the client wants to know of all keys with these prefixes, whatever it reads.
     pub(crate) prefixes: Option<BTreeSet<Bytes>>,
-    /// Whether it does not want to know of its own writes.
+    /// NOLOOP: the client does not want to know of its own writes.
     pub(crate) skips_own: bool,
 }
 
@@ -166,7 +167,7 @@ impl Tracker {
                 true
             }
             Author::Client(..) | Author::Anyone if !self.reads_locally => {
-                // Of several changes, it may have made the last one and not the others.
+                // With NOLOOP, the client got no message if the later change was its own.
                 if skips_own { notified == revision } else { notified >= revision }
             }
             _ => false,
@@ -193,7 +194,8 @@ impl Table {
         let mut has_any = false;
         let known = self.notified.get(key).map_or(0, |notified| notified.revision);
         let Self { clients, readers, prefixes, held, .. } = self;
-        // Returns whether the client may cache the key again without another read.
+        // Notifies one client, and returns whether it stays a reader of the key. `has_read` is
+        // false for a client that only has a matching prefix.
         let notify = |id: u64, has_read: bool| {
             let Some(tracker) = clients.get(&id) else { return false };
             if has_read && tracker.options.prefixes.is_some() {
@@ -229,8 +231,9 @@ impl Table {
         }
     }
 
-    /// Forgets keys until the table has room. Their readers drop them. The keys of replies on their
-    /// way stay, and may be all, so it passes at most `passes` of them.
+    /// Evicts keys until the table is within its limit, and invalidates them at their readers.
+    /// Tries at most `tries` keys. A key whose reply is unsent must stay; after `passes` of those,
+    /// it stops.
     fn make_room(&mut self, access: &Access, tries: usize, mut passes: usize) {
         for _ in 0..tries {
             if passes == 0 || !self.held.is_exceeded() {
@@ -260,7 +263,7 @@ impl Tracking {
 
     /// Forgets some keys, if the table has more than the node has memory for.
     pub(crate) fn trim(&self) {
-        /// Writes wait meanwhile, for some 5 ms.
+        /// The most keys for one call. Writes wait meanwhile, for some 5 ms.
         const KEYS: usize = 10_000;
         self.lock().make_room(&self.access, KEYS, KEYS);
     }
@@ -306,7 +309,7 @@ impl Tracking {
             let all = std::mem::take(&mut table.readers);
             table.held.give_back(table.held.held());
             table.hand = None;
-            // It may be large.
+            // Unlock first: freeing a large table takes time.
             drop(table);
             drop(all);
         }
@@ -350,7 +353,7 @@ impl Tracking {
         table.make_room(&self.access, count * MAX_TRIES, count + MAX_TRIES);
     }
 
-    /// Notes that a client has been sent all that it has read.
+    /// Notes that a client's replies have been sent. Invalidates the keys that it must not cache.
     pub(crate) fn has_read(&self, id: u64) {
         let mut table = self.lock();
         let Some(tracker) = table.clients.get_mut(&id) else { return };
@@ -392,11 +395,12 @@ impl Tracking {
         let mut table = self.lock();
         let mut before = databases.iter().filter_map(|one| table.databases.get(one));
         if !before.any(|followed| (partitions - *followed).is_empty()) {
-            // What these clients have read meanwhile is not known.
+            // Changes were not followed until now, so BCAST clients may have cached stale keys.
             let all = table.clients.values();
             all.filter(|one| one.options.prefixes.is_some()).for_each(Tracker::invalidate_all);
         }
-        // The writers of the latest changes may still be about to report them.
+        // Drop an entry only when it is passed for the second time: its writer may not have called
+        // `wrote` yet.
         let Table { notified, databases: followed, .. } = &mut *table;
         notified.retain(|TrackedKey { database, key }, notified| {
             if !followed.get(database).is_some_and(|followed| is_in(*followed, key)) {

@@ -6,8 +6,8 @@
 //! element. The younger one then [passes it on](Popping::pass_on), so the clients keep their order.
 //!
 //! # Invariants
-//! - A client pops early only if all older ones want the same with the same role. So any of them
-//!   can take its element.
+//! - A client pops early only if all older clients have the same role, and pop the same count from
+//!   the same end. So any of them can take its element.
 //! - Early pops enter the log in the order of their clients.
 
 use std::any::Any;
@@ -20,18 +20,21 @@ use crate::{
     state::{End, Summary},
 };
 
-/// How far a client is with the next element of a key.
+/// A queued client's progress in popping from one key.
 #[derive(Default)]
 pub(super) struct Early {
-    /// Its role, its end and its count. `None` if it must look before it pops.
+    /// The client's role, the end that it pops from, and its count. `None` if it must not pop
+    /// early.
     shape: Option<(RoleId, Option<End>, usize)>,
     stage: Stage,
-    /// What a younger client has popped for it. The type is that of a higher layer.
+    /// What a younger client has popped for this one. `Any`, because a higher layer defines the
+    /// type.
     passed: Option<Box<dyn Any + Send>>,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    /// The client has no pop in flight, and expects no element.
     #[default]
     Waiting,
     /// A write in flight brings an element.
@@ -40,6 +43,7 @@ enum Stage {
     Popping,
     /// Its early pop has an element, and waits for the pops of older clients.
     Holding,
+    /// The client has its elements, and is about to leave the queue.
     Served,
 }
 
@@ -50,12 +54,12 @@ impl WaitingClient {
 }
 
 impl WaitQueue {
-    /// The oldest client that waits for this, and has not begun to pop.
+    /// The oldest client of this kind that has not begun to pop.
     fn next_to_pop(&self, kind: &WaitKind) -> Option<&WaitingClient> {
         self.waiting_for(kind).find(|one| matches!(one.stage(), Stage::Waiting | Stage::Expecting))
     }
 
-    /// Wakes the clients whose turn it is to pop early, and to keep or pass on an element.
+    /// Wakes the next client to pop if it expects an element, and the oldest client that holds one.
     pub(super) fn wake_early(&self, kind: &WaitKind) {
         let expecting = self.next_to_pop(kind).filter(|next| next.stage() == Stage::Expecting);
         let holding = self.waiting_for(kind).find(|one| one.early.stage == Stage::Holding);
@@ -65,7 +69,7 @@ impl WaitQueue {
 
 impl WaitQueues {
     /// Lets one more client pop at once, because a write that precedes its pop in the log gives the
-    /// key this value.
+    /// key this `value`.
     pub(crate) fn expect(&self, database: u32, key: &Bytes, value: impl FnOnce() -> Option<Bytes>) {
         let mut queues = self.lock();
         let Some(queue) = queues.get_mut(&(database, key.clone())) else { return };
@@ -84,7 +88,7 @@ impl WaitQueues {
 }
 
 impl Ticket {
-    /// Runs `run` on the queue of a key, with this client's place in it.
+    /// Calls `run` with the queue of `key`, and this client's index in that queue.
     fn with<T>(&self, key: &Bytes, run: impl FnOnce(&mut WaitQueue, usize) -> T) -> Option<T> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&(self.database, key.clone()))?;
@@ -100,7 +104,7 @@ impl Ticket {
         }
     }
 
-    /// Whether the client should pop from this key without a look.
+    /// Whether the client should pop from `key` now, without reading the key first.
     pub(crate) fn expects(&self, key: &Bytes) -> bool {
         let is_next = |queue: &mut WaitQueue, _| {
             let next = queue.next_to_pop(&self.kind);
@@ -109,7 +113,7 @@ impl Ticket {
         self.with(key, is_next) == Some(true)
     }
 
-    /// What a younger client has popped for this one.
+    /// Takes what a younger client has popped for this one, if anything.
     pub(crate) fn take_passed<T: 'static>(&self, key: &Bytes) -> Option<Box<T>> {
         let passed = self.with(key, |queue, own| {
             let Early { stage, passed, .. } = &mut queue.waiting[own].early;
@@ -118,7 +122,7 @@ impl Ticket {
         passed??.downcast().ok()
     }
 
-    /// Notes that the client's pop is on the way, until the result is dropped.
+    /// Marks the client's pop as in flight, until the returned guard is dropped.
     pub(crate) fn pops<'a>(&'a self, key: &'a Bytes) -> Popping<'a> {
         self.enter(key, Stage::Popping);
         Popping { ticket: self, key, then: Stage::Waiting }
@@ -132,10 +136,11 @@ impl Ticket {
     }
 }
 
-/// A pop that is on the way.
+/// The guard of a pop in flight.
 pub(crate) struct Popping<'a> {
     ticket: &'a Ticket,
     key: &'a Bytes,
+    /// The stage that the client enters when the guard is dropped.
     then: Stage,
 }
 
@@ -145,8 +150,9 @@ impl Popping<'_> {
         self.then = Stage::Served;
     }
 
-    /// Gives what an early pop has taken to the oldest client that has nothing, once its own pop is
-    /// over. Returns it if that is this client.
+    /// Gives the result of an early pop to the oldest client that is not served yet. While that
+    /// client's own pop is undecided, this waits. Returns `taken` if all older clients are served,
+    /// so that this client keeps it.
     pub(crate) async fn pass_on<T: Send + 'static>(self, taken: Box<T>) -> Option<Box<T>> {
         let (ticket, mut taken) = (self.ticket, Some(taken));
         loop {

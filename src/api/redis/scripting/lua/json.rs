@@ -11,18 +11,19 @@ use super::{
     number::{self, number_of},
 };
 
-/// The deepest table or text.
+/// The deepest nesting of tables, in both directions.
 const MAX_DEPTH: usize = 1000;
 /// An array with a higher index than this may have at most as many gaps as values.
 const SAFE_INDEX: usize = 10;
-/// Escaping or reading so many bytes of a string counts as a step.
+/// Escaping or reading this many bytes of a string counts as one step of the request's budget.
 const STEP_BYTES: usize = 64;
 
 /// The JSON of a value, with at most `room` bytes.
 ///
 /// # Errors
-/// The words of cjson.
+/// The error message of cjson.
 pub(super) fn encode(lua: &Lua, value: &Value, room: usize) -> Result<Vec<u8>, String> {
+    // `open` is the stack of unfinished tables, the innermost last.
     let (mut text, mut open) = (Vec::new(), Vec::new());
     write(value, &mut text, &mut open)?;
     loop {
@@ -79,8 +80,8 @@ struct Open {
     rest: Rest,
 }
 
-/// What is still to be written. `mlua` can hold only some thousand values of Lua at once, so this
-/// has none of them.
+/// The indexes or keys of a table that are still to be written. They are plain Rust data, because
+/// `mlua` can hold only a few thousand Lua values at once.
 enum Rest {
     Items(RangeInclusive<usize>),
     Fields(std::vec::IntoIter<Key>),
@@ -171,7 +172,7 @@ fn quote(value: &[u8], text: &mut Vec<u8>) {
 /// The value of a JSON text.
 ///
 /// # Errors
-/// The words of cjson.
+/// The error message of cjson.
 pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
     within_budget(text.len() / STEP_BYTES)?;
     let mut tokens = Tokens { text, at: 0 };
@@ -192,6 +193,7 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
                 let table = lua.create_table().map_err(|error| text_of(&error))?;
                 token = tokens.next(lua);
                 let is_array = mark == b'[';
+                // An empty table. In ASCII, `]` is `[` + 2, and `}` is `{` + 2.
                 if matches!(token.kind, Token::Mark(end) if end == mark + 2) {
                     Value::Table(table)
                 } else {

@@ -1,5 +1,7 @@
-//! `struct`: values in bytes whose layout a text describes, such as `>I2c0` for a text after its
-//! length.
+//! Lua's `struct` library: `pack`, `unpack` and `size`.
+//!
+//! A *layout* is the format string. For example, `>I2c0` is a big-endian length of two bytes, and
+//! then a string of that length.
 
 use std::str::Bytes as Letters;
 
@@ -14,7 +16,7 @@ use super::{
 const MAX_INTEGER: usize = 32;
 /// The most results of `unpack`: Lua has no room for more.
 const MAX_VALUES: usize = 8000;
-/// The widest alignment without a number.
+/// The alignment that `!` sets if no number follows it.
 const MAX_ALIGN: usize = 8;
 
 /// The table that scripts know as `struct`.
@@ -47,6 +49,7 @@ fn unpack_all(lua: &Lua, values: MultiValue) -> Result<MultiValue, String> {
     unpack(lua, &layout.to_string_lossy(), &data.as_bytes(), from)
 }
 
+/// Requires a string as argument number `at` of the function `name`.
 fn text(value: Option<Value>, at: usize, name: &str) -> Result<LuaString, String> {
     match value {
         Some(Value::String(text)) => Ok(text),
@@ -57,13 +60,14 @@ fn text(value: Option<Value>, at: usize, name: &str) -> Result<LuaString, String
     }
 }
 
-/// A part of a layout.
+/// One format option that stands for bytes.
 struct LayoutItem {
     letter: u8,
-    /// Its bytes. Texts of unknown length have 0.
+    /// The size in bytes. 0 for a string of variable length: `s` or `c0`.
     size: usize,
-    /// The zeros before it.
+    /// The bytes of padding before the item.
     gap: usize,
+    /// Whether the item is big-endian.
     is_big: bool,
 }
 
@@ -79,6 +83,7 @@ impl<'a> Layout<'a> {
         Self { letters: text.bytes().peekable(), is_big: false, align: 1 }
     }
 
+    /// Reads the number after an option. `usual` is the default.
     fn number(&mut self, usual: usize) -> Result<usize, String> {
         let mut number = None;
         while let Some(digit) = self.letters.next_if(u8::is_ascii_digit) {
@@ -89,7 +94,8 @@ impl<'a> Layout<'a> {
         Ok(number.unwrap_or(usual))
     }
 
-    /// The next part that has bytes, which begin at `at`.
+    /// The next item, which begins at offset `at` of the data. Applies the options for byte order
+    /// and alignment that precede the item.
     fn next(&mut self, at: usize) -> Result<Option<LayoutItem>, String> {
         while let Some(letter) = self.letters.next() {
             within_budget(1)?;
@@ -136,6 +142,7 @@ fn pack(
     layout: &str,
     mut values: impl Iterator<Item = Value>,
 ) -> Result<Vec<u8>, String> {
+    // `at` is the number of the current Lua argument, for error messages.
     let (mut layout, mut packed, mut at) = (Layout::new(layout), Vec::new(), 1);
     while let Some(LayoutItem { letter, size, gap, is_big }) = layout.next(packed.len())? {
         if packed.len() > MAX_MEMORY {

@@ -8,25 +8,25 @@ use crate::{admission::budget, api::redis::protocol::reply::Reply};
 
 /// The processor time that a script may take. Others go on meanwhile.
 pub(super) const MAX_TIME: Duration = Duration::from_secs(2);
-/// It gets so much more for each key that it uses. An endless loop soon has no new ones.
+/// The extra time for each new key that a script uses. An endless loop soon finds no new keys.
 pub(super) const TIME_PER_KEY: Duration = Duration::from_micros(50);
 
 /// The most bytes that a script's values may have, and its reply.
 pub(super) const MAX_MEMORY: usize = 16 * 1024 * 1024;
-/// A script that gets a large value has room for so many copies of it besides.
+/// For a script that gets a large value, the memory limit rises by this many copies of the value.
 pub(super) const LARGE_COPIES: usize = 4;
 
 /// The name of `prelude.lua` in error messages.
 pub(super) const PRELUDE_NAME: &str = "larder";
 
-/// Nobody sees it: it ends the script.
+/// The Lua error that ends a script. No client sees this text.
 pub(super) const OVER: &str = "the script is over";
 
-/// The words of Lua for a script that needs more memory than it may have.
+/// Lua's message for a failed allocation.
 pub(super) const NO_MEMORY: &str = "not enough memory";
 
-/// Counts the steps of a function that a script has called. The script ends if there is no budget
-/// for them, whatever it catches.
+/// Counts the work of a Rust function that a script has called against the request's budget. Once
+/// the budget is exhausted, the script ends, even if it catches the error.
 pub(super) fn within_budget(steps: usize) -> Result<(), String> {
     budget::step(steps).map_err(|_| OVER.into())
 }
@@ -41,14 +41,15 @@ pub(super) fn late() -> Reply {
     Reply::Error(format!("ERR the script ran longer than {MAX_TIME:?}"))
 }
 
-/// The error of a script that has run out of time or memory, if this is its reply. Redis has no
-/// such limits, so the script's transaction must not go on without it.
+/// If `reply` says that a script ran out of time or memory, returns the error that aborts its
+/// transaction. Redis has no such limits, so the transaction must not continue without the script.
 pub(super) fn exceeded_limit(reply: &Reply) -> Option<crate::error::Error> {
     let Reply::Error(text) = reply else { return None };
     let why = text.strip_prefix("ERR ").filter(|_| [late(), failed(NO_MEMORY)].contains(reply))?;
     Some(crate::error::Error::Invalid(why.into()))
 }
 
+/// The error reply for a Lua error message.
 pub(super) fn failed(why: &str) -> Reply {
     if why.ends_with(NO_MEMORY) {
         return Reply::Error(format!("ERR the script needs more than {} MiB", MAX_MEMORY >> 20));
@@ -67,7 +68,7 @@ pub(super) fn text_of(error: &Error) -> String {
     }
 }
 
-/// An error in a function that a script called, with the place of the call.
+/// A Lua error that begins with the `source:line` of the script's call. Skips the prelude's frames.
 pub(super) fn at_call(lua: &Lua, why: impl Display) -> Error {
     let place = |level| {
         lua.inspect_stack(level, |call| {

@@ -1,6 +1,10 @@
-//! The patterns of Lua, for functions such as `string.find`.
+//! A backtracking matcher of Lua patterns, for functions such as `string.find`.
 //!
-//! Those of Lua itself may take hours for a short pattern, and nothing can interrupt them.
+//! Lua's own matcher may take hours for a short pattern, and nothing can interrupt it. This one
+//! calls `is_late` regularly, and gives up once that returns true.
+//!
+//! Throughout, `place` is an offset in the text, and `at` an offset in the pattern. A *class* is
+//! the part `at..end` of the pattern that matches one byte, such as `x`, `.`, `%a` or `[^,]`.
 
 use std::ops::Range;
 
@@ -8,9 +12,9 @@ use std::ops::Range;
 const MAX_CAPTURES: usize = 32;
 /// The deepest recursion. Each repeated part of a pattern takes a level.
 const MAX_DEPTH: usize = 200;
-/// The comparisons between two looks at the clock.
+/// The comparisons between two calls of `is_late`.
 const STEPS: usize = 10_000;
-/// Nobody sees it: it ends the script.
+/// The error that ends the script. No client sees this text.
 const LATE: &str = "the script is over";
 
 /// Where a pattern matches.
@@ -30,7 +34,7 @@ pub(super) struct Capture {
 pub(super) enum Length {
     /// The closing parenthesis was not reached yet.
     Open,
-    /// `()` captures only its place.
+    /// The position capture `()`.
     Place,
     Bytes(usize),
 }
@@ -65,7 +69,7 @@ pub(super) fn plain(
 /// Finds the first match that begins at `from` or later.
 ///
 /// # Errors
-/// The words of Lua if the pattern is malformed, and if `is_late` says so.
+/// Lua's error message if the pattern is malformed; also an error if `is_late` says so.
 pub(super) fn search(
     text: &[u8],
     pattern: &[u8],
@@ -102,6 +106,7 @@ struct Matcher<'a> {
     is_late: &'a dyn Fn() -> bool,
 }
 
+/// The offset in the text at which the match ends, or `None` if there is no match.
 type Found = Result<Option<usize>, &'static str>;
 
 impl Matcher<'_> {
@@ -129,6 +134,7 @@ impl Matcher<'_> {
                     None => return Ok(None),
                 },
                 [b'%', b'b', ..] => return Err("unbalanced pattern"),
+                // A frontier: the previous byte is not in the set, and the next one is.
                 [b'%', b'f', ref set @ ..] => {
                     if set.first() != Some(&b'[') {
                         return Err("missing '[' after '%f' in pattern");
@@ -171,6 +177,7 @@ impl Matcher<'_> {
         }
     }
 
+    /// Opens a capture, and matches the rest of the pattern.
     fn open(&mut self, place: usize, at: usize, length: Length) -> Found {
         if self.captures.len() == MAX_CAPTURES {
             return Err("too many captures");
@@ -183,6 +190,7 @@ impl Matcher<'_> {
         Ok(found)
     }
 
+    /// Closes the innermost open capture, and matches the rest of the pattern.
     fn close(&mut self, place: usize, at: usize) -> Found {
         let open = self.captures.iter().rposition(|capture| capture.length == Length::Open);
         let open = open.ok_or("invalid pattern capture")?;
@@ -194,7 +202,7 @@ impl Matcher<'_> {
         Ok(found)
     }
 
-    /// Matches an earlier capture again.
+    /// Matches a back-reference, such as `%1`.
     fn again(&mut self, place: usize, digit: u8) -> Found {
         let number = usize::from(digit - b'0').checked_sub(1);
         let capture = number.and_then(|number| self.captures.get(number));
@@ -206,7 +214,7 @@ impl Matcher<'_> {
         Ok(is_same.then_some(place + length))
     }
 
-    /// Matches from one byte to another, with as many of the one as of the other between them.
+    /// Matches `%b`: from `open` to the `close` that balances it.
     fn balanced(&mut self, place: usize, open: u8, close: u8) -> Found {
         if self.text.get(place) != Some(&open) {
             return Ok(None);
@@ -226,7 +234,8 @@ impl Matcher<'_> {
         Ok(None)
     }
 
-    /// Repeats a class as often as possible, but not to before `least`.
+    /// Matches `*` or `+`: repeats the class greedily, then backtracks as far as the offset
+    /// `least`.
     fn most(&mut self, least: usize, mut place: usize, at: usize, end: usize) -> Found {
         while self.fits(place, at, end)? {
             place += 1;
@@ -242,6 +251,7 @@ impl Matcher<'_> {
         }
     }
 
+    /// Matches `-`: repeats the class only until the rest of the pattern matches.
     fn fewest(&mut self, mut place: usize, at: usize, end: usize) -> Found {
         loop {
             if let Some(found) = self.run(place, end + 1)? {
@@ -262,7 +272,7 @@ impl Matcher<'_> {
         Ok(())
     }
 
-    /// Whether there is a byte at this place of the text, and in the class.
+    /// Whether the text has a byte at `place`, and the class matches it.
     fn fits(&mut self, place: usize, at: usize, end: usize) -> Result<bool, &'static str> {
         self.step()?;
         Ok(self.text.get(place).is_some_and(|byte| self.is_in(*byte, at, end)))

@@ -1,4 +1,7 @@
-//! The state of a running script, and its checkpoints.
+//! The state of a running script, which enforces its limits of time and memory.
+//!
+//! A Lua hook runs a *checkpoint* at regular intervals: it collects garbage if memory gets short,
+//! and ends the script if the request's budget is exhausted.
 
 use std::{
     ops::Deref,
@@ -22,10 +25,11 @@ use crate::{
     state::MAX_VALUE_BYTES,
 };
 
-/// The instructions between two checkpoints of the budget. Once a script has a large string, a
-/// single one may copy megabytes, so they are fewer.
+/// The Lua instructions between two checkpoints.
 pub(super) const STEP: u32 = 100;
+/// The same once the script has a large string, because one instruction may then copy megabytes.
 const LARGE_STEP: u32 = 5;
+/// From this size on, strings shorten the interval between checkpoints.
 const LARGE_BYTES: usize = 64 * 1024;
 
 /// What a running script shares with the functions that it calls.
@@ -38,12 +42,13 @@ pub(super) struct Shared {
     pub(super) is_running: AtomicBool,
     /// Whether the script must end, whatever it catches.
     pub(super) is_over: AtomicBool,
+    /// Whether checkpoints run at the shorter interval, `LARGE_STEP`.
     has_large_strings: AtomicBool,
     /// The memory that the last full collection has left.
     live_bytes: AtomicUsize,
-    /// The bytes of the largest large value that it has got.
+    /// The size of the largest value above `MAX_VALUE_BYTES` that the script has received, or 0.
     largest: AtomicUsize,
-    /// Whether it wants replies of the protocol's version 3.
+    /// Whether the script has chosen RESP3 by `redis.setresp`.
     pub(super) is_three: AtomicBool,
     /// The thread's CPU time when the script first called `os.clock`. The time itself would tell
     /// how much work other clients have caused.
@@ -80,7 +85,8 @@ impl State {
         (now - *origin.get_or_insert(now)).as_secs_f64()
     }
 
-    /// A checkpoint of the budget.
+    /// Fails if the script must end, and from then on always does. Never fails while the sandbox
+    /// runs its own code.
     pub(super) fn check(&self) -> mlua::Result<()> {
         if !self.is_running.load(Relaxed) || !self.is_over.load(Relaxed) && budget::check().is_ok()
         {
@@ -90,7 +96,8 @@ impl State {
         Err(Error::runtime(OVER))
     }
 
-    /// Sets a checkpoint so many instructions from now, and after as many again.
+    /// Installs the hook that runs a checkpoint every `instructions` instructions, counted from
+    /// now.
     pub(super) fn watch(&self, lua: &Lua, instructions: u32) -> mlua::Result<()> {
         let state = self.clone();
         let hook = move |lua: &Lua, _: &Debug<'_>| {
@@ -100,11 +107,12 @@ impl State {
         lua.set_hook(HookTriggers::new().every_nth_instruction(instructions), hook)
     }
 
-    /// Collects garbage before it takes half of the memory that the script has left. Lua 5.1 does
-    /// not collect when an allocation fails, and waits until its memory has doubled.
+    /// Collects garbage if, with `bytes` more, the script would use over half of the memory that
+    /// the last collection left free. Lua 5.1 does not collect when an allocation fails, and waits
+    /// until its memory has doubled.
     fn collect_for(&self, lua: &Lua, bytes: usize) {
         let most = self.live_bytes.load(Relaxed).midpoint(self.most_memory());
-        // It fails while the stack is full. The next checkpoint tries again.
+        // A collection fails while Lua's stack is full. The next checkpoint tries again.
         if lua.used_memory().saturating_add(bytes) > most && lua.gc_collect().is_ok() {
             self.live_bytes.store(lua.used_memory(), Relaxed);
         }
@@ -115,7 +123,8 @@ impl State {
         MAX_MEMORY + LARGE_COPIES * self.largest.load(Relaxed)
     }
 
-    /// Raises that limit if the script gets a large value as an argument, or from a command.
+    /// Raises the memory limit before the script gets a value above `MAX_VALUE_BYTES`, as an
+    /// argument or from a command.
     pub(super) fn make_room_for(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
         if bytes > MAX_VALUE_BYTES {
             budget::reserve(bytes).map_err(|_| Error::runtime(OVER))?;
@@ -125,7 +134,8 @@ impl State {
         Ok(())
     }
 
-    /// Notes that the script gets strings with so many bytes.
+    /// Prepares for new strings of `bytes` in total: collects garbage if needed, and shortens the
+    /// interval between checkpoints if they are large.
     pub(super) fn gets(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
         self.collect_for(lua, bytes);
         if bytes >= LARGE_BYTES && !self.has_large_strings.swap(true, Relaxed) {

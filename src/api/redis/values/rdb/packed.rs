@@ -1,4 +1,4 @@
-//! The forms in which Redis packs small collections and compresses texts.
+//! Redis's compact encodings: reads LZF, intsets, ziplists and listpacks, and writes listpacks.
 
 use bytes::Bytes;
 
@@ -11,13 +11,14 @@ const LONG_HEAD_BYTES: usize = 5;
 
 /// Decompresses a text of LZF. `None` if it is damaged, or has another length.
 pub(super) fn decompress(packed: &[u8], length: usize) -> Option<Vec<u8>> {
-    /// A byte becomes at most so many.
+    /// The most bytes that one LZF back-reference produces.
     const MOST: usize = 264;
     let mut reader = Reader::new(packed, 0);
     let mut text = Vec::with_capacity(length.min(packed.len() * MOST));
     while let Some(first) = reader.byte() {
         // More than the declared length would double the text's memory.
         let room = length - text.len();
+        // Below 32, a run of literal bytes follows. Anything else begins a back-reference.
         if first < 32 {
             let literal = reader.take(usize::from(first) + 1)?;
             text.extend_from_slice(Some(literal).filter(|literal| literal.len() <= room)?);
@@ -54,20 +55,21 @@ pub(super) fn intset(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
     (0..count).map(one).collect()
 }
 
-/// An integer of three bytes.
+/// A signed little-endian integer of 24 bits.
 fn three(bytes: [u8; 3]) -> i32 {
     i32::from_le_bytes([0, bytes[0], bytes[1], bytes[2]]) >> 8
 }
 
 /// The elements of a ziplist.
 pub(super) fn ziplist(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
+    // The header: the size, the offset of the last element, and the count.
     reader.take(10)?;
     let mut all = Vec::new();
     loop {
         reader.spend(size_of::<Bytes>())?;
         match reader.byte()? {
             END => return reader.rest.is_empty().then_some(all),
-            // The length of the element before.
+            // An element begins with the previous one's length: this byte, or four more after 0xfe.
             0xfe => drop(reader.take(4)?),
             _ => {}
         }
@@ -94,6 +96,7 @@ pub(super) fn ziplist(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
 
 /// The elements of a listpack.
 pub(super) fn listpack(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
+    // The header: the size and the count.
     reader.take(6)?;
     let mut all = Vec::new();
     loop {
@@ -120,19 +123,21 @@ pub(super) fn listpack(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
             (None, 0xf4) => i64::from_le_bytes(reader.array()?).to_string().into(),
             _ => return None,
         });
+        // Skip the backlen.
         let length = before - reader.rest.len();
         let is_padded = is_longest_of_its_width(length) && reader.rest.first() == Some(&0);
         reader.take(width_of(length) + usize::from(is_padded))?;
     }
 }
 
-/// The bytes that the length of an element takes after it, with seven bits in each.
+/// The size of an element's *backlen*: the element's `length`, which follows it in a listpack, with
+/// seven bits in each byte.
 fn width_of(length: usize) -> usize {
     (length | 1).ilog2() as usize / 7 + 1
 }
 
-/// Before such a length, earlier releases of Redis write one more byte, which is 0. Redis 8.8 and
-/// Valkey 9.1 do not.
+/// Whether `length` is the highest that a backlen of its size can hold, for sizes above one byte.
+/// Earlier releases of Redis pad such a backlen with a leading 0. Redis 8.8 and Valkey 9.1 do not.
 fn is_longest_of_its_width(length: usize) -> bool {
     length > 127 && width_of(length + 1) > width_of(length)
 }
@@ -151,6 +156,7 @@ pub(super) struct Listpack {
 }
 
 impl Listpack {
+    /// Appends the backlen of the element that begins at offset `start`.
     fn end_element(&mut self, start: usize) {
         let length = self.body.len() - start;
         let width = width_of(length);
@@ -187,8 +193,9 @@ impl Listpack {
     }
 
     pub(super) fn finish(self) -> Vec<u8> {
+        // With the header of six bytes, and `END`.
         let total = self.body.len() + 7;
-        // The highest number says that there may be more.
+        // `u16::MAX` means that the count is unknown.
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
         let head = [&(total as u32).to_le_bytes()[..], &count.to_le_bytes()].concat();
         [&head[..], &self.body, &[END]].concat()

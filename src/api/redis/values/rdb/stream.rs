@@ -1,4 +1,7 @@
-//! Streams as Redis stores them: entries in listpacks, and the groups after them.
+//! Converts streams to and from the RDB format: entries in listpacks, then the consumer groups.
+//!
+//! Larder keeps a stream as one list of elements: first the *marks*, then the entries. A mark is an
+//! encoded [`StreamMetadata`]: the last ID, a group, a consumer or a pending entry.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,11 +21,11 @@ use crate::{
 /// for each change of an entry.
 const TOGETHER: usize = 100;
 const TOGETHER_BYTES: usize = 4096;
-/// Redis does not know how many entries a group has read.
+/// The `entries-read` of a group if that number is unknown.
 const UNKNOWN: u64 = u64::MAX;
-/// The entry was deleted.
+/// A flag of an entry in a listpack: the entry was deleted.
 const DELETED: i64 = 1;
-/// The entry has the fields of the first one.
+/// A flag of an entry in a listpack: the entry has the field names of the master entry.
 const SAME_FIELDS: i64 = 2;
 
 fn put_id(out: &mut Writer, id: EntryId) {
@@ -35,7 +38,7 @@ fn put_raw_id(out: &mut Vec<u8>, id: EntryId) {
     out.extend_from_slice(&id.number.to_be_bytes());
 }
 
-/// Splits entries into those that share a listpack.
+/// Splits the entries into runs, one for each listpack.
 fn listpacks<'a>(entries: &'a [&'a Bytes]) -> Vec<&'a [&'a Bytes]> {
     let (mut count, mut bytes) = (0, 0);
     let joins = |one: &&Bytes, next: &&Bytes| {
@@ -137,12 +140,14 @@ pub(super) fn write(out: &mut Writer, elements: &[Bytes]) -> u16 {
     }
 }
 
-/// The first element says how many entries there are, and that they share no fields.
+/// Encodes entries as a listpack, with their IDs relative to `first`.
 fn pack(first: EntryId, entries: &[&Bytes]) -> Vec<u8> {
     let mut out = Listpack::default();
+    // The master entry: the number of entries, none deleted, no shared fields, and a terminator.
     [entries.len() as i64, 0, 0, 0].into_iter().for_each(|number| out.number(number));
     for entry in entries {
         let id = EntryId::of(entry);
+        // The flags.
         out.number(0);
         out.number(id.ms.wrapping_sub(first.ms).cast_signed());
         out.number(id.number.wrapping_sub(first.number).cast_signed());
@@ -158,6 +163,7 @@ fn pack(first: EntryId, entries: &[&Bytes]) -> Vec<u8> {
     out.finish()
 }
 
+/// Reads a listpack whose IDs are relative to `first`, and appends its live entries to `entries`.
 fn unpack(reader: &mut Reader<'_>, first: EntryId, entries: &mut Vec<Bytes>) -> Option<()> {
     let room = reader.room;
     let all = reader.packed(listpack)?;
@@ -167,6 +173,7 @@ fn unpack(reader: &mut Reader<'_>, first: EntryId, entries: &mut Vec<Bytes>) -> 
     let number = |all: &mut std::slice::Iter<'_, Bytes>| -> Option<i64> {
         std::str::from_utf8(all.next()?).ok()?.parse().ok()
     };
+    // The master entry: the live and the deleted entries, the shared names, and a terminator.
     let count = number(&mut all)?.checked_add(number(&mut all)?)?;
     let shared = usize::try_from(number(&mut all)?).ok()?;
     let names: Vec<&Bytes> = all.by_ref().take(shared).collect();
@@ -187,6 +194,7 @@ fn unpack(reader: &mut Reader<'_>, first: EntryId, entries: &mut Vec<Bytes>) -> 
                 fields.push((all.next()?, all.next()?));
             }
         }
+        // The entry's number of elements.
         number(&mut all)?;
         if flags & DELETED == 0 {
             // A few bytes can repeat long names.
@@ -206,7 +214,7 @@ fn id(reader: &mut Reader<'_>) -> Option<EntryId> {
     Some(EntryId { ms: reader.number()?, number: reader.number()? })
 }
 
-/// Passes over the entries that producers may repeat, which Larder does not know.
+/// Skips the state of idempotent producers, which Larder does not support.
 fn pass_producers(reader: &mut Reader<'_>) -> Option<()> {
     (0..2).try_for_each(|_| reader.number().map(drop))?;
     for _ in 0..reader.count()? {
@@ -219,7 +227,7 @@ fn pass_producers(reader: &mut Reader<'_>) -> Option<()> {
     (0..2).try_for_each(|_| reader.number().map(drop))
 }
 
-/// Reads the elements of a stream, with its marks in front.
+/// Reads a stream of the RDB type `kind`. Returns its marks, and then its entries.
 pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
     let mut entries = Vec::new();
     for _ in 0..reader.count()? {
@@ -230,6 +238,7 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
     let last = id(reader)?;
     let mut removed = Removed::default();
     if kind != STREAM {
+        // The ID of the first entry.
         id(reader)?;
         removed.deleted = id(reader)?;
         removed.count = reader.number()?.checked_sub(length)?;
@@ -270,6 +279,7 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
             has_nameless |= consumer.is_empty();
             let seen_ms = u64::from_le_bytes(reader.array()?);
             if kind >= STREAM_3 {
+                // The consumer's active time.
                 reader.take(8)?;
             }
             add(reader, StreamMetadata::Consumer { group: &group, name: &consumer, seen_ms })?;
@@ -285,7 +295,8 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
             // The entries that XNACK has given back. They are still in `pending`.
             (0..reader.count()?).try_for_each(|_| reader.take(16).map(drop))?;
         }
-        // Larder has no pending entry without a consumer. Any other one can claim these.
+        // Larder has no pending entry without a consumer. So the remaining entries go to a consumer
+        // with an empty name, from which any other can claim them.
         if !pending.is_empty() && !has_nameless {
             add(reader, StreamMetadata::Consumer { group: &group, name: b"", seen_ms: 0 })?;
         }
@@ -297,6 +308,7 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
     if kind >= STREAM_4 {
         pass_producers(reader)?;
     }
+    // Sort the marks, and refuse duplicates.
     budget::sort_by(&mut marks, Bytes::len, |one, other| compare_marks(one, other)).ok()?;
     for pair in marks.windows(2) {
         budget::step(1 + pair[0].len() / budget::STEP_BYTES).ok()?;
