@@ -21,12 +21,12 @@ pub struct Backlog(Mutex<Requests>);
 #[derive(Debug, Default)]
 struct Requests {
     count: usize,
-    by_address: HashMap<IpAddr, Part>,
+    by_address: HashMap<IpAddr, AddressBacklog>,
 }
 
 /// The backlog of one IP address.
 #[derive(Debug)]
-struct Part {
+struct AddressBacklog {
     /// The bytes of its requests that have not begun to run.
     bytes: usize,
     /// The bytes that have begun to run since `since`.
@@ -34,7 +34,7 @@ struct Part {
     since: Instant,
 }
 
-impl Part {
+impl AddressBacklog {
     /// Whether the queued bytes need more than `time` at the measured rate.
     fn is_longer_than(&self, time: Duration) -> bool {
         let elapsed = self.since.elapsed();
@@ -66,7 +66,7 @@ impl Backlog {
     /// Adds a request until the result is dropped.
     pub fn join(&self, bytes: usize, address: IpAddr) -> Pending<'_> {
         let mut all = self.0.lock();
-        let new = || Part { bytes: 0, run_bytes: 0.0, since: Instant::now() };
+        let new = || AddressBacklog { bytes: 0, run_bytes: 0.0, since: Instant::now() };
         all.count += 1;
         all.by_address.entry(address).or_insert_with(new).bytes += bytes;
         Pending { backlog: self, address, bytes }

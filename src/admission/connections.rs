@@ -58,7 +58,7 @@ pub(crate) use self::receive_queues::ReceiveQueues;
 use self::{
     budget::Budget,
     log_rate::LogRate,
-    places::{Chosen, Standing},
+    places::{Candidates, Standing},
     stalls::Looks,
 };
 pub use self::{
@@ -72,7 +72,7 @@ use crate::memory::{Level, SocketCharge};
 /// A connection ends after this many wrong tokens.
 const MAX_WRONG_TOKENS: usize = 10;
 /// The time between two periodic checks of all connections (*looks*).
-const PAUSE: Duration = Duration::from_millis(100);
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Ports whose clients share the node's memory.
 #[derive(Debug, Clone, Default)]
@@ -126,9 +126,9 @@ struct Open {
     /// The connections beyond the port's limit. Some may have been admitted since, or have ended.
     surplus: Vec<Arc<Connection>>,
     /// The candidates to end for a new connection.
-    next_to_end: Chosen,
+    next_to_end: Candidates,
     /// The candidates to cut off, among the connections that are slow to end.
-    next_to_cut: Chosen,
+    next_to_cut: Candidates,
 }
 
 /// All connections from one address.
@@ -565,7 +565,7 @@ pub fn socket(stream: &Stream) -> &TcpStream {
 
 #[cfg(test)]
 mod tests {
-    use super::{places::NEW, stalls::*, *};
+    use super::{places::FIRST_REQUEST_GRACE, stalls::*, *};
 
     fn port(limit: usize) -> Arc<Connections> {
         Connections::new(limit, None, &PortGroup::default())
@@ -640,7 +640,7 @@ mod tests {
         let port = port(4);
         let [unused, first, second, third] = [1; 4].map(|last| port.open(from(last)));
         [&first, &second, &third].into_iter().for_each(|one| drop(one.request()));
-        tokio::time::advance(NEW).await;
+        tokio::time::advance(FIRST_REQUEST_GRACE).await;
         port.open(from(2));
         assert_eq!(ending([&unused, &first]), [true, false]);
     }
@@ -650,7 +650,7 @@ mod tests {
         for _ in 0..count {
             moving.record_transfer(PROGRESS_BYTES);
             moving.port.group.cut_stalled(shortage);
-            tokio::time::advance(PAUSE).await;
+            tokio::time::advance(LOOK_INTERVAL).await;
         }
     }
 
@@ -661,7 +661,7 @@ mod tests {
         let _part = still.request().unread(Bytes::from_static(b"answer")).slice(3..);
         let _turns = [reader.wait(), trickler.wait()];
         look(1, Shortage::Replies, &reader).await;
-        tokio::time::advance(1000 * PAUSE).await;
+        tokio::time::advance(1000 * LOOK_INTERVAL).await;
         look(STALL_LOOKS - 1, Shortage::Replies, &reader).await;
         assert_eq!(cut([&still, &trickler]), [false; 2], "the node itself has paused");
         trickler.record_transfer(1);
@@ -712,7 +712,7 @@ mod tests {
             () = stalled.cut() => {}
             _ = futures::StreamExt::next(&mut waiters) => {}
         }
-        assert!(begun.elapsed() < PAUSE * 2 * STALL_LOOKS as u32, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < LOOK_INTERVAL * 2 * STALL_LOOKS as u32, "{:?}", begun.elapsed());
         assert!(polls.load(Relaxed) < 6 * WAITERS, "{polls:?}");
     }
 
@@ -724,7 +724,7 @@ mod tests {
         for _ in 0..=STALL_LOOKS {
             assert_eq!(cut([&greedy]), [false]);
             drop(honest.wait());
-            tokio::time::advance(PAUSE).await;
+            tokio::time::advance(LOOK_INTERVAL).await;
         }
         assert_eq!(cut([&greedy, &honest]), [true, false]);
         drop(unread);

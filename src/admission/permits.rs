@@ -476,7 +476,7 @@ impl Admission {
             // EXEC will copy the transaction.
             Some(_) if !memory::has_room_for(bytes as u64) => return Err(Full::Node),
             Some(overdraft) => overdraft.record_growth(kept.bytes, bytes, connection),
-            None => self.resize_within(kept, bytes, keeper, connection)?,
+            None => self.resize_permit_or_loan(kept, bytes, keeper, connection)?,
         }
         if bytes < std::mem::replace(&mut kept.bytes, bytes) {
             self.transactions.wake();
@@ -486,7 +486,7 @@ impl Admission {
     }
 
     /// Covers `bytes` with the permit. If the permit cannot grow that far, borrows the difference.
-    fn resize_within(
+    fn resize_permit_or_loan(
         self: &Arc<Self>,
         Kept { permit, loan, .. }: &mut Kept,
         bytes: usize,

@@ -14,7 +14,7 @@ use tonic::Code;
 use super::{
     ErrorKind, GrpcConnection, GrpcMethod, GrpcStream, Operation, Other, Pipe, Routed, Routes,
     Target,
-    leader::{self, Guide, Scout},
+    leader::{self, LeaderFinder, LeaderTracker},
     session::{Session, Write},
     workload::{CACHE_TTL_MS, LOCK_TTL_MS, WINDOW_MS},
 };
@@ -158,7 +158,7 @@ pub struct ShardTarget {
     messages: Messages,
     methods: Arc<Methods>,
     /// Keeps the connection on the leader; `None` if it stays on its node.
-    guide: Option<Arc<Guide>>,
+    tracker: Option<Arc<LeaderTracker>>,
     session: Option<Arc<Session>>,
 }
 
@@ -237,16 +237,17 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
     }
     let parsed = options.endpoints.iter().map(|address| address.parse().map_err(leader::error));
     let endpoints: Vec<Endpoint> = parsed.collect::<Result<_>>()?;
-    let scouts =
-        Scout::of_keyspace(endpoints.clone(), options.keys.clone(), &options.keyspace).await;
-    let members: Vec<_> = scouts.iter().flatten().flat_map(Scout::members).cloned().collect();
-    let is_spread = scouts.iter().flatten().any(|scout| !scout.partitions.is_empty());
+    let finders =
+        LeaderFinder::of_keyspace(endpoints.clone(), options.keys.clone(), &options.keyspace).await;
+    let members: Vec<_> =
+        finders.iter().flatten().flat_map(LeaderFinder::members).cloned().collect();
+    let is_spread = finders.iter().flatten().any(|finder| !finder.partitions.is_empty());
     // `groups` has one item for each target of a sender: its endpoints, and what finds its leader.
     // With `options.spread`, a single group has all endpoints. `nodes` is for the report.
     let routes = Arc::new(Routes::default());
     let (groups, nodes) = if options.spread {
         // The nodes need not know each other.
-        if let Err(error @ Error::Invalid(_)) = scouts {
+        if let Err(error @ Error::Invalid(_)) = finders {
             return Err(error);
         }
         // Add the endpoints that are no members. If no endpoint matches a member, they are probably
@@ -258,11 +259,14 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
         let nodes = members.iter().chain(others).cloned().collect();
         (vec![(endpoints, None)], nodes)
     } else {
-        let leaders = reachable_leaders(scouts?).await?;
+        let leaders = reachable_leaders(finders?).await?;
         // The first leader forwards the requests for a shard that this client cannot reach.
         let owner = |partition| leaders.iter().position(|(_, it)| it.partitions.has(partition));
         routes.set((0..SLOTS).map(|slot| owner(partition_of_slot(slot)).unwrap_or(0)).collect());
-        (leaders.into_iter().map(|(leader, scout)| (vec![leader], Some(scout))).collect(), members)
+        (
+            leaders.into_iter().map(|(leader, finder)| (vec![leader], Some(finder))).collect(),
+            members,
+        )
     };
     let (keyspace, read) = (options.keyspace.as_str().into(), options.consistency.options());
     let messages = Messages { keyspace, read };
@@ -280,16 +284,16 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
     let places: Vec<_> =
         groups.iter().flat_map(|group| &group.0).map(Endpoint::to_string).collect();
     let mut senders = vec![Vec::new(); options.connections];
-    for (endpoints, scout) in groups {
+    for (endpoints, finder) in groups {
         let (mut connections, keys) = (Vec::new(), options.keys.as_ref());
         for endpoint in endpoints.iter().cycle().take(options.connections) {
             let address = endpoint.to_string();
             connections.push(GrpcConnection::open_with(&address, keys, options.timeout).await?);
         }
-        let guide = scout.map(|scout| Arc::new(scout.guide(connections.clone())));
+        let tracker = finder.map(|finder| Arc::new(finder.tracker(connections.clone())));
         for (targets, connection) in senders.iter_mut().zip(connections) {
-            let (messages, methods, guide) = (messages.clone(), methods.clone(), guide.clone());
-            targets.push(ShardTarget { connection, messages, methods, guide, session: None });
+            let (messages, methods, tracker) = (messages.clone(), methods.clone(), tracker.clone());
+            targets.push(ShardTarget { connection, messages, methods, tracker, session: None });
         }
     }
     let connections = senders.into_iter().map(|targets| Routed::new(targets, routes.clone()));
@@ -307,12 +311,14 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
 }
 
 /// Waits for the leader of each shard. Fails only if none is reached.
-async fn reachable_leaders(mut scouts: Vec<Scout>) -> Result<Vec<(Endpoint, Scout)>> {
-    let searches: Vec<_> = scouts.iter_mut().map(Scout::first_leader).collect();
+async fn reachable_leaders(
+    mut finders: Vec<LeaderFinder>,
+) -> Result<Vec<(Endpoint, LeaderFinder)>> {
+    let searches: Vec<_> = finders.iter_mut().map(LeaderFinder::first_leader).collect();
     let (mut leaders, mut failure) = (Vec::new(), None);
-    for (leader, scout) in join_all(searches).await.into_iter().zip(scouts) {
+    for (leader, finder) in join_all(searches).await.into_iter().zip(finders) {
         match leader {
-            Ok(leader) => leaders.push((leader, scout)),
+            Ok(leader) => leaders.push((leader, finder)),
             Err(error) => failure = Some(error),
         }
     }
@@ -321,9 +327,9 @@ async fn reachable_leaders(mut scouts: Vec<Scout>) -> Result<Vec<(Endpoint, Scou
 
 impl ShardTarget {
     /// Triggers a search for the leader if a call failed.
-    fn noted<A>(&self, answer: Result<A, ErrorKind>) -> Result<A, ErrorKind> {
-        if let (Err(_), Some(guide)) = (&answer, &self.guide) {
-            guide.call_failed();
+    fn report_failure<A>(&self, answer: Result<A, ErrorKind>) -> Result<A, ErrorKind> {
+        if let (Err(_), Some(tracker)) = (&answer, &self.tracker) {
+            tracker.call_failed();
         }
         answer
     }
@@ -334,7 +340,7 @@ impl ShardTarget {
         request: &Q,
     ) -> Result<A, ErrorKind> {
         let answer = self.connection.unary(method, request).await;
-        self.noted(answer)
+        self.report_failure(answer)
     }
 
     /// Sends a write. In a session, repeats it with the same number until its outcome is known.
@@ -362,7 +368,7 @@ impl ShardTarget {
         };
         // Boxed, so that a run without sessions has smaller tasks.
         let answer = Box::pin(timeout(limit, attempts)).await;
-        answer.unwrap_or_else(|_| self.noted(Err(ErrorKind::TIMEOUT)))
+        answer.unwrap_or_else(|_| self.report_failure(Err(ErrorKind::TIMEOUT)))
     }
 
     /// Acquires a lock as the libraries do, and releases it.
@@ -466,7 +472,7 @@ impl Target for ShardTarget {
     async fn pipe(&mut self) -> Result<Box<dyn Pipe>, ErrorKind> {
         let stream = self.connection.stream(&self.methods.pipeline).await;
         Ok(Box::new(LarderPipe {
-            stream: self.noted(stream)?,
+            stream: self.report_failure(stream)?,
             messages: self.messages.clone(),
             received: Vec::new(),
         }))

@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Finds the leader of one shard by polling the status of its nodes.
 #[derive(Debug)]
-pub(super) struct Scout {
+pub(super) struct LeaderFinder {
     client: Client,
     /// The endpoints that the user has named.
     given: Vec<Endpoint>,
@@ -46,10 +46,10 @@ pub(super) struct Scout {
     /// The term of the last known leader.
     term: Option<u64>,
     /// Notified when a call fails.
-    trouble: Arc<Notify>,
+    failures: Arc<Notify>,
 }
 
-impl Scout {
+impl LeaderFinder {
     /// One for each shard that has a part of the keyspace. There is at least one.
     ///
     /// # Errors
@@ -90,23 +90,23 @@ impl Scout {
         if owners.is_empty() {
             owners.push((shard, PartitionSet::EMPTY));
         }
-        let mut scouts = Vec::new();
+        let mut finders = Vec::new();
         for (shard, partitions) in owners {
             let given = given.clone();
-            let (members, trouble) = (Vec::new(), Arc::default());
-            let mut scout = Self {
+            let (members, failures) = (Vec::new(), Arc::default());
+            let mut finder = Self {
                 client: first.with_timeout(ANSWER_TIMEOUT),
                 given,
                 shard,
                 partitions,
                 members,
                 term: None,
-                trouble,
+                failures,
             };
-            scout.learn().await.map_err(error)?;
-            scouts.push(Self { client: client.clone(), ..scout });
+            finder.refresh_members().await.map_err(error)?;
+            finders.push(Self { client: client.clone(), ..finder });
         }
-        Ok(scouts)
+        Ok(finders)
     }
 
     /// The members of the shard.
@@ -146,7 +146,7 @@ impl Scout {
                     sleep(RETRY_INTERVAL).await;
                     if self.term.is_some() {
                         // An error means that no call has failed.
-                        let _ = timeout(POLL_INTERVAL, self.trouble.notified()).await;
+                        let _ = timeout(POLL_INTERVAL, self.failures.notified()).await;
                     }
                 }
             })
@@ -155,7 +155,7 @@ impl Scout {
     }
 
     /// Reads the addresses of the shard's members.
-    async fn learn(&mut self) -> std::result::Result<(), ClientError> {
+    async fn refresh_members(&mut self) -> std::result::Result<(), ClientError> {
         let members = match self.client.shards().await {
             Ok(all) => {
                 let own = all.shards.into_iter().filter(|shard| shard.number == self.shard);
@@ -170,8 +170,8 @@ impl Scout {
     }
 
     /// Starts a task that moves the connections to each new leader, until the result is dropped.
-    pub(super) fn guide(mut self, mut connections: Vec<GrpcConnection>) -> Guide {
-        let trouble = self.trouble.clone();
+    pub(super) fn tracker(mut self, mut connections: Vec<GrpcConnection>) -> LeaderTracker {
+        let failures = self.failures.clone();
         let following = tokio::spawn(async move {
             loop {
                 let (leader, term) = self.next_leader().await;
@@ -180,31 +180,31 @@ impl Scout {
                 if moved.iter().all(Result::is_ok) {
                     self.term = Some(term);
                     // Without an answer, keep the old addresses: one of them found this leader.
-                    let _ = self.learn().await;
+                    let _ = self.refresh_members().await;
                 } else {
                     sleep(RETRY_INTERVAL).await;
                 }
             }
         });
-        Guide { trouble, following }
+        LeaderTracker { failures, following }
     }
 }
 
 /// The handle of the task that follows the leader. Dropping it ends the task.
 #[derive(Debug)]
-pub(super) struct Guide {
-    trouble: Arc<Notify>,
+pub(super) struct LeaderTracker {
+    failures: Arc<Notify>,
     following: JoinHandle<()>,
 }
 
-impl Guide {
+impl LeaderTracker {
     /// Starts a search for the leader after a failed call.
     pub(super) fn call_failed(&self) {
-        self.trouble.notify_waiters();
+        self.failures.notify_waiters();
     }
 }
 
-impl Drop for Guide {
+impl Drop for LeaderTracker {
     fn drop(&mut self) {
         self.following.abort();
     }

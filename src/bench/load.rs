@@ -1,8 +1,8 @@
 //! Runs the load: preloads keys, drives the open or closed loop, and collects the results.
 //!
 //! In the closed loop, each client is a task that waits for its replies. In the open loop, a pacing
-//! thread starts requests at a fixed rate. Each client records into its own [`Shard`] of counters,
-//! and `collect` sums them up once a second.
+//! thread starts requests at a fixed rate. Each client records into its own [`ClientStats`] of
+//! counters, and `collect` sums them up once a second.
 
 use std::{
     collections::VecDeque,
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     ErrorKind, Mode, Operation, Options, Other, Pacing, Pipe, Progress, Report, Source, Stream,
     Target, Workload,
-    stats::{Class, Counts, Gap, Gaps, Shard},
+    stats::{Class, ClientStats, Counts, Gap, Gaps},
     timeline::{Point, Timeline},
 };
 use crate::error::{Error, Result};
@@ -99,7 +99,8 @@ pub async fn drive_until<T: Target>(
     need_connection(connections)?;
     let source = Source::new(options.workload.clone())?;
     let gaps = Arc::new(Gaps::new());
-    let shards: Arc<[Shard]> = (0..options.clients).map(|_| Shard::new(gaps.clone())).collect();
+    let all_stats: Arc<[ClientStats]> =
+        (0..options.clients).map(|_| ClientStats::new(gaps.clone())).collect();
     let senders = (0..options.clients)
         .map(|client| Sender {
             target: connections[client % connections.len()].clone(),
@@ -109,27 +110,27 @@ pub async fn drive_until<T: Target>(
         .collect();
     let stop = Stop::default();
     let load = match options.pacing {
-        Pacing::Closed => Load::Closed(start_closed(senders, &shards, &stop.0)),
+        Pacing::Closed => Load::Closed(start_closed(senders, &all_stats, &stop.0)),
         Pacing::Open { rate, max_in_flight } => {
-            let room = Arc::new(Semaphore::new(max_in_flight));
-            start_open(senders, &shards, &stop.0, rate, &room, options.timeout)?;
-            Load::Open { room, max_in_flight }
+            let permits = Arc::new(Semaphore::new(max_in_flight));
+            start_open(senders, &all_stats, &stop.0, rate, &permits, options.timeout)?;
+            Load::Open { permits, max_in_flight }
         }
     };
-    let collected = collect(&shards, &gaps, options, on_progress, until).await;
+    let collected = collect(&all_stats, &gaps, options, on_progress, until).await;
     drop(stop);
     // An unanswered client or request counts as `each` timed-out operations.
     let each = u64::from(options.workload.mode.in_flight());
-    let patience = options.timeout + Duration::from_secs(1);
-    let missing = load.drain(patience).await as u64 * each;
+    let drain_timeout = options.timeout + Duration::from_secs(1);
+    let missing = load.drain(drain_timeout).await as u64 * each;
     let Some(mut collected) = collected else { return Ok(None) };
     // Latencies include operations in flight at the end. Otherwise a stall that lasts to the end
     // would be missing.
     let operations = collected.counts.operations;
-    for shard in shards.iter() {
-        shard.collect(&mut collected.counts);
+    for client_stats in all_stats.iter() {
+        client_stats.collect(&mut collected.counts);
     }
-    collected.counts.failed(ErrorKind::TIMEOUT, patience, missing);
+    collected.counts.failed(ErrorKind::TIMEOUT, drain_timeout, missing);
     Ok(Some(Report::new(options, connections.len(), operations, collected)))
 }
 
@@ -237,22 +238,22 @@ impl<T: Target> Sender<T> {
     }
 
     /// Sends one request after the other.
-    async fn request_all(mut self, shard: &Shard, stop: &StopSeen) {
+    async fn request_all(mut self, client_stats: &ClientStats, stop: &StopSeen) {
         while !stop.is_set() {
             let request = self.next();
-            if !request.send(&mut self.target, Instant::now(), shard).await {
+            if !request.send(&mut self.target, Instant::now(), client_stats).await {
                 sleep(ERROR_PAUSE).await;
             }
         }
     }
 
     /// Keeps `depth` operations in flight on one stream. Reopens the stream if it breaks.
-    async fn pipe_all(mut self, depth: usize, shard: &Shard, stop: &StopSeen) {
+    async fn pipe_all(mut self, depth: usize, client_stats: &ClientStats, stop: &StopSeen) {
         while !stop.is_set() {
             let begun = Instant::now();
             match self.target.pipe().await {
-                Ok(mut pipe) => self.pipe_until_broken(&mut *pipe, depth, shard, stop).await,
-                Err(kind) => shard.record(Class::Set, begun.elapsed(), 1, Err(kind)),
+                Ok(mut pipe) => self.pipe_until_broken(&mut *pipe, depth, client_stats, stop).await,
+                Err(kind) => client_stats.record(Class::Set, begun.elapsed(), 1, Err(kind)),
             }
             if !stop.is_set() {
                 sleep(ERROR_PAUSE).await;
@@ -265,7 +266,7 @@ impl<T: Target> Sender<T> {
         &mut self,
         pipe: &mut dyn Pipe,
         depth: usize,
-        shard: &Shard,
+        client_stats: &ClientStats,
         stop: &StopSeen,
     ) {
         let mut in_flight: VecDeque<(u64, Class, Instant)> = VecDeque::with_capacity(depth);
@@ -294,13 +295,15 @@ impl<T: Target> Sender<T> {
                 // Usually the first one.
                 let found = in_flight.binary_search_by_key(&id, |(id, ..)| *id).ok();
                 match found.and_then(|index| in_flight.remove(index)) {
-                    Some((_, class, since)) => shard.record(class, since.elapsed(), 1, result),
+                    Some((_, class, since)) => {
+                        client_stats.record(class, since.elapsed(), 1, result)
+                    }
                     None => done = Err(ErrorKind::BAD_ANSWER),
                 }
             }
             if let Err(kind) = done {
                 for (_, class, since) in in_flight {
-                    shard.record(class, since.elapsed(), 1, Err(kind));
+                    client_stats.record(class, since.elapsed(), 1, Err(kind));
                 }
                 return;
             }
@@ -328,7 +331,12 @@ impl Request {
 
     /// Sends the request and records its outcome with the latency since `from`. Returns whether it
     /// succeeded.
-    async fn send<T: Target>(self, target: &mut T, from: Instant, shard: &Shard) -> bool {
+    async fn send<T: Target>(
+        self,
+        target: &mut T,
+        from: Instant,
+        client_stats: &ClientStats,
+    ) -> bool {
         let (mut class, operations) = (self.class(), self.operations());
         let result = match self {
             Self::One(Operation::Set { key, value }) => target.set(key, value).await,
@@ -348,7 +356,7 @@ impl Request {
             Self::One(Operation::Other(other, key, value)) => target.other(other, key, value).await,
             Self::Batch(operations) => target.batch(operations).await,
         };
-        shard.record(class, from.elapsed(), operations, result);
+        client_stats.record(class, from.elapsed(), operations, result);
         !has_failed(result)
     }
 }
@@ -362,7 +370,7 @@ enum Load {
     /// One task for each client.
     Closed(JoinSet<()>),
     /// Each request in flight holds one of the `max_in_flight` permits.
-    Open { room: Arc<Semaphore>, max_in_flight: usize },
+    Open { permits: Arc<Semaphore>, max_in_flight: usize },
 }
 
 impl Load {
@@ -375,11 +383,11 @@ impl Load {
                     timeout(limit, async { while clients.join_next().await.is_some() {} }).await;
                 clients.len()
             }
-            Self::Open { room, max_in_flight } => {
+            Self::Open { permits, max_in_flight } => {
                 let all = u32::try_from(max_in_flight).unwrap_or(u32::MAX);
-                match timeout(limit, room.acquire_many(all)).await {
+                match timeout(limit, permits.acquire_many(all)).await {
                     Ok(_) => 0,
-                    Err(_) => max_in_flight - room.available_permits(),
+                    Err(_) => max_in_flight - permits.available_permits(),
                 }
             }
         }
@@ -388,19 +396,19 @@ impl Load {
 
 fn start_closed<T: Target>(
     senders: Vec<Sender<T>>,
-    shards: &Arc<[Shard]>,
+    all_stats: &Arc<[ClientStats]>,
     stop: &StopSeen,
 ) -> JoinSet<()> {
     let mut clients = JoinSet::new();
     for (client, sender) in senders.into_iter().enumerate() {
-        let (shards, stop) = (shards.clone(), stop.clone());
+        let (all_stats, stop) = (all_stats.clone(), stop.clone());
         clients.spawn(async move {
             match sender.mode {
                 Mode::Unary | Mode::Batch { .. } => {
-                    sender.request_all(&shards[client], &stop).await
+                    sender.request_all(&all_stats[client], &stop).await
                 }
                 Mode::Pipeline { depth } => {
-                    sender.pipe_all(depth as usize, &shards[client], &stop).await
+                    sender.pipe_all(depth as usize, &all_stats[client], &stop).await
                 }
             }
         });
@@ -412,14 +420,14 @@ fn start_closed<T: Target>(
 /// dominate the latency of a fast answer.
 fn start_open<T: Target>(
     mut senders: Vec<Sender<T>>,
-    shards: &Arc<[Shard]>,
+    all_stats: &Arc<[ClientStats]>,
     stop: &StopSeen,
     rate: f64,
-    room: &Arc<Semaphore>,
+    permits: &Arc<Semaphore>,
     request_timeout: Duration,
 ) -> Result<()> {
-    let (shards, stop, room, runtime) =
-        (shards.clone(), stop.clone(), room.clone(), Handle::current());
+    let (all_stats, stop, permits, runtime) =
+        (all_stats.clone(), stop.clone(), permits.clone(), Handle::current());
     let pace = move || {
         let start = Instant::now();
         for number in 0_u64.. {
@@ -436,9 +444,9 @@ fn start_open<T: Target>(
             }
             let client = (number % senders.len() as u64) as usize;
             let request = senders[client].next();
-            let Ok(permit) = room.clone().try_acquire_owned() else {
+            let Ok(permit) = permits.clone().try_acquire_owned() else {
                 // An unsent request never gets a reply, so it ranks with the slowest ones.
-                shards[client].record(
+                all_stats[client].record(
                     request.class(),
                     request_timeout.max(due.elapsed()),
                     request.operations(),
@@ -446,9 +454,9 @@ fn start_open<T: Target>(
                 );
                 continue;
             };
-            let (mut target, shards) = (senders[client].target.clone(), shards.clone());
+            let (mut target, all_stats) = (senders[client].target.clone(), all_stats.clone());
             runtime.spawn(async move {
-                request.send(&mut target, due, &shards[client]).await;
+                request.send(&mut target, due, &all_stats[client]).await;
                 drop(permit);
             });
         }
@@ -469,7 +477,7 @@ pub(super) struct Collected {
 /// Sums up the clients' counters each second until the end. Discards the results of the warm-up,
 /// and returns `None` if the run is stopped within it.
 async fn collect(
-    shards: &[Shard],
+    all_stats: &[ClientStats],
     gaps: &Gaps,
     options: &Options,
     on_progress: &mut (dyn FnMut(&Progress) + Send),
@@ -491,8 +499,8 @@ async fn collect(
             return None;
         }
         let mut window = Counts::default();
-        for shard in shards {
-            shard.collect(&mut window);
+        for client_stats in all_stats {
+            client_stats.collect(&mut window);
         }
         let now = Instant::now();
         let point = Point::new(last - measured_from, now - last, &window);

@@ -51,7 +51,7 @@ impl Routes {
     }
 
     /// Asks for a new slot map if `result` is a failure.
-    fn note<A>(&self, result: Result<A, ErrorKind>) -> Result<A, ErrorKind> {
+    fn refresh_on_failure<A>(&self, result: Result<A, ErrorKind>) -> Result<A, ErrorKind> {
         if result.as_ref().is_err_and(|kind| *kind != ErrorKind::MISS) {
             self.stale.notify_one();
         }
@@ -96,7 +96,7 @@ impl<T: Target> Routed<T> {
             let target = &mut self.targets[self.routes.owner(slot(operation.key()))];
             match send_to(target, operation.clone()).await {
                 Err(ErrorKind::MOVED) => self.routes.refresh().await,
-                result => return self.routes.note(result),
+                result => return self.routes.refresh_on_failure(result),
             }
         }
         Err(ErrorKind::MOVED)
@@ -147,7 +147,7 @@ impl<T: Target> Target for Routed<T> {
                 }
             }
             if operations.is_empty() {
-                return self.routes.note(outcome);
+                return self.routes.refresh_on_failure(outcome);
             }
             self.routes.refresh().await;
         }
@@ -226,7 +226,7 @@ impl<T: Target> Pipe for RoutedPipe<T> {
         let before = into.len();
         while into.len() == before && !self.pending.is_empty() {
             let exchanges: Vec<_> = self.lanes.iter_mut().map(Lane::exchange).collect();
-            let replies = self.routes.note(try_join_all(exchanges).await)?;
+            let replies = self.routes.refresh_on_failure(try_join_all(exchanges).await)?;
             let mut moved = Vec::new();
             for (id, result) in replies.into_iter().flatten() {
                 let (operation, redirects) =
@@ -234,7 +234,7 @@ impl<T: Target> Pipe for RoutedPipe<T> {
                 if result == Err(ErrorKind::MOVED) && redirects < MAX_REDIRECTS {
                     moved.push((id, operation, redirects + 1));
                 } else {
-                    into.push((id, self.routes.note(result)));
+                    into.push((id, self.routes.refresh_on_failure(result)));
                 }
             }
             if !moved.is_empty() {

@@ -1,7 +1,7 @@
 //! The counters and latency histograms of each client, and the longest gap between two replies.
 //!
-//! Each client records into its own [`Shard`]. That lock is uncontended except once a second, when
-//! the collector sums up and empties the counters of all clients.
+//! Each client records into its own [`ClientStats`]. That lock is uncontended except once a second,
+//! when the collector sums up and empties the counters of all clients.
 
 use std::{
     collections::BTreeMap,
@@ -220,12 +220,12 @@ impl Gaps {
 
 /// The counters of one client since the last collection.
 #[derive(Debug)]
-pub(super) struct Shard {
+pub(super) struct ClientStats {
     counts: Mutex<Counts>,
     gaps: Arc<Gaps>,
 }
 
-impl Shard {
+impl ClientStats {
     pub(super) fn new(gaps: Arc<Gaps>) -> Self {
         Self { counts: Mutex::default(), gaps }
     }

@@ -109,7 +109,7 @@ const RATE: [f64; 2] = [104.0, 270.0];
 const LATENCY: [f64; 2] = [326.0, 466.0];
 
 /// The y coordinate in a panel, for a `share` of its scale: 0 is the bottom, 1 the top.
-fn place([top, bottom]: [f64; 2], share: f64) -> f64 {
+fn y_in_panel([top, bottom]: [f64; 2], share: f64) -> f64 {
     bottom - (bottom - top) * share.clamp(0.0, 1.0)
 }
 
@@ -174,14 +174,14 @@ impl Report {
         let top = (most / step).ceil() * step;
         for number in 0..=(top / step).round() as u32 {
             let value = f64::from(number) * step;
-            let y = place(RATE, value / top);
+            let y = y_in_panel(RATE, value / top);
             chart.line([LEFT, y], [RIGHT, y], if number == 0 { "axis" } else { "grid" });
             let label = if step >= 1e3 { format!("{}k", value / 1e3) } else { value.to_string() };
             chart.text(LEFT - 8.0, y + 4.0, "end", "soft", &label);
         }
         let mut outline = String::new();
         for point in &self.timeline {
-            let y = place(RATE, point.ops_per_s / top);
+            let y = y_in_panel(RATE, point.ops_per_s / top);
             let _ = write!(outline, "L{:.1} {y:.1}L{:.1} {y:.1}", x(point.at_s), x(point.end_s()));
         }
         if let Some(outline) = outline.strip_prefix('L') {
@@ -220,7 +220,7 @@ impl Report {
         // The scale runs from 10^low to 10^high ms, and covers at least one decade.
         let low = all().fold(f64::INFINITY, f64::min).max(1e-3).log10().floor().min(6.0);
         let high = all().fold(0.0, f64::max).max(1e-3).log10().ceil().max(low + 1.0);
-        let y = |ms: f64| place(LATENCY, (ms.max(1e-3).log10() - low) / (high - low));
+        let y = |ms: f64| y_in_panel(LATENCY, (ms.max(1e-3).log10() - low) / (high - low));
         for decade in low as i32..=high as i32 {
             let ms = 10_f64.powi(decade);
             chart.line(

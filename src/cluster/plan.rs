@@ -139,7 +139,7 @@ pub enum Blocked {
 impl Blocked {
     /// Whether this is the final answer to a request that concerns the node `name`. The requester
     /// must then act, because waiting does not help.
-    pub fn answers_for_good(&self, name: Option<&str>) -> bool {
+    pub fn is_final_for(&self, name: Option<&str>) -> bool {
         match self {
             Self::Occupied(blocked) | Self::NoRoom(blocked) => Some(blocked.as_str()) == name,
             Self::NoQuorum { .. } | Self::NotOpen(_) | Self::Lagging(_) => false,
@@ -162,9 +162,9 @@ pub struct Plan {
 /// time.
 pub fn next(input: &PlanInput) -> Plan {
     let mut plan = Plan::default();
-    plan.change = finish(input)
+    plan.change = complete_joint(input)
         .or_else(|| remove_learner(input, &mut plan.blocked))
-        .or_else(|| swap(input, &mut plan.blocked))
+        .or_else(|| replace_incarnation(input, &mut plan.blocked))
         .or_else(|| promote(input, &mut plan.blocked))
         .or_else(|| resize(input, &mut plan.blocked))
         .or_else(|| add(input, &mut plan.blocked));
@@ -244,7 +244,7 @@ pub fn voters_among(members: usize, max_voters: usize) -> usize {
 }
 
 /// Completes a joint membership that an earlier leader has left behind.
-fn finish(input: &PlanInput) -> Option<Change> {
+fn complete_joint(input: &PlanInput) -> Option<Change> {
     let [before, after] = input.configs.as_slice() else { return None };
     // A replaced voter is removed: another member votes under its name. A demoted one stays.
     let swapped = before
@@ -312,7 +312,7 @@ fn is_name_responsive(input: &PlanInput, name: &str) -> bool {
 }
 
 /// Replaces an unresponsive voter by the learner of the same name, its new incarnation.
-fn swap(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
+fn replace_incarnation(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
     let voters = voters(input);
     for (id, learner) in candidates(input) {
         let Some(old) =
@@ -351,7 +351,8 @@ fn promote(input: &PlanInput, blocked: &mut Vec<Blocked>) -> Option<Change> {
     let (_, member) = candidates(input).find(|(candidate, _)| input.open && *candidate == id)?;
     let voters = voters(input);
     if votes_in(input, &voters, &member.name) {
-        // The learner replaces an earlier incarnation of itself, which `swap` handles.
+        // The learner replaces an earlier incarnation of itself, which `replace_incarnation`
+        // handles.
         return None;
     }
     if !(member.caught_up && member.responsive) {

@@ -95,13 +95,13 @@ struct LeaderTerm {
     /// When the reconciler first saw this node lead in this term.
     since: Instant,
     /// The last log index one round ago. A member that has this entry is caught up.
-    goal: u64,
+    catch_up_index: u64,
     /// Since when each unresponsive member has been silent.
     silent_since: BTreeMap<u64, Instant>,
     /// Silent members that were scaled away.
     surplus: BTreeSet<u64>,
     /// When the silent members were last checked against the wanted number of replicas.
-    scale_asked: Instant,
+    scale_checked_at: Instant,
     /// Whether the bootstrap record exists. Also set if the Kubernetes API denies its creation.
     record_exists: bool,
     /// The last attempt to create the bootstrap record.
@@ -118,10 +118,10 @@ impl LeaderTerm {
         Self {
             term: view.term,
             since: now,
-            goal: view.last_index,
+            catch_up_index: view.last_index,
             silent_since: BTreeMap::new(),
             surplus: BTreeSet::new(),
-            scale_asked: now,
+            scale_checked_at: now,
             record_exists: false,
             record_tried_at: None,
             logged: Vec::new(),
@@ -150,7 +150,7 @@ impl Reconciler {
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             rounds.tick().await;
-            listen(&mut self.incoming, &mut self.requests);
+            receive_requests(&mut self.incoming, &mut self.requests);
             if !self.node.is_leader() {
                 self.leader_term = None;
                 baseline = RoundingBaseline::of(&self.node.state().read());
@@ -181,12 +181,12 @@ impl Reconciler {
 
     /// Steps 3 to 5 of the flow: answers requests, and executes at most one membership change.
     async fn round(&mut self, view: &MembershipView) {
-        let election = self.election();
-        let is_responsive = |silent| is_responsive(silent, election);
+        let election_timeout = self.election_timeout();
+        let is_responsive = |silent| is_responsive(silent, election_timeout);
         self.look_for_surplus(view, &is_responsive).await;
         let Some(leader_term) = &mut self.leader_term else { return };
-        let goal = std::mem::replace(&mut leader_term.goal, view.last_index);
-        if leader_term.since.elapsed() < election {
+        let catch_up_index = std::mem::replace(&mut leader_term.catch_up_index, view.last_index);
+        if leader_term.since.elapsed() < election_timeout {
             return;
         }
         let mut input = PlanInput {
@@ -201,7 +201,9 @@ impl Reconciler {
                         name: seen.name.clone(),
                         incarnation: seen.incarnation,
                         responsive: is_responsive(seen.silent_for),
-                        caught_up: seen.matched_index.is_some_and(|matched| matched >= goal),
+                        caught_up: seen
+                            .matched_index
+                            .is_some_and(|matched| matched >= catch_up_index),
                         holds_entry: seen
                             .matched_index
                             .is_some_and(|matched| matched > FOUNDING_INDEX),
@@ -233,10 +235,10 @@ impl Reconciler {
 
     /// Raises the feature level if an operator asks for it, or if the rollback window has closed.
     async fn finish_upgrade(&mut self, view: &MembershipView) {
-        let election = self.election();
+        let election_timeout = self.election_timeout();
         let Some(leader_term) = &mut self.leader_term else { return };
         // A new leader does not know yet which members are responsive.
-        if leader_term.since.elapsed() < election {
+        if leader_term.since.elapsed() < election_timeout {
             return;
         }
         let reported = settings::capabilities(&self.node);
@@ -246,7 +248,7 @@ impl Reconciler {
                 .get(id)
                 .copied()
                 .flatten()
-                .filter(|_| is_responsive(seen.silent_for, election))
+                .filter(|_| is_responsive(seen.silent_for, election_timeout))
                 .map(|reported| reported.feature_level),
         });
         let members: Vec<_> = members.collect();
@@ -278,7 +280,7 @@ impl Reconciler {
             leader_term.logged.clone_from(&blocked);
         }
         let final_word = |request: &MembershipRequest| {
-            blocked.iter().find(|why| why.answers_for_good(name_of(request)))
+            blocked.iter().find(|why| why.is_final_for(name_of(request)))
         };
         if busy {
             return;
@@ -300,7 +302,8 @@ impl Reconciler {
         }
         debug_assert!(
             self.leader_term.as_ref().is_some_and(|leader_term| {
-                leader_term.term == view.term && leader_term.since.elapsed() >= self.election()
+                leader_term.term == view.term
+                    && leader_term.since.elapsed() >= self.election_timeout()
             }),
             "{change:?} comes before the new leader knows which members are responsive"
         );
@@ -388,10 +391,10 @@ impl Reconciler {
                 leader_term.silent_since.entry(*id).or_insert(now);
             }
         }
-        if now.duration_since(leader_term.scale_asked) < SCALE_ROUND.min(self.options.silent) {
+        if now.duration_since(leader_term.scale_checked_at) < SCALE_ROUND.min(self.options.silent) {
             return;
         }
-        leader_term.scale_asked = now;
+        leader_term.scale_checked_at = now;
         let long = |since: &Instant| now.duration_since(*since) >= self.options.silent;
         for id in
             leader_term.silent_since.iter().filter(|(_, since)| long(since)).map(|(id, _)| *id)
@@ -424,8 +427,12 @@ impl Reconciler {
             true => Some((me.boot_counter, me.nonce)),
             false => self.node.peers().boots().last(id),
         };
-        let to_record =
-            starts_to_record(view, self.election(), heard, self.node.state().read().boot_records());
+        let to_record = starts_to_record(
+            view,
+            self.election_timeout(),
+            heard,
+            self.node.state().read().boot_records(),
+        );
         for (name, boot) in to_record {
             let command =
                 encode_command(&Command::new(Operation::RecordBoot { member: name, boot }));
@@ -439,14 +446,17 @@ impl Reconciler {
     }
 
     /// The longest election timeout. A member that is silent for longer is unresponsive.
-    fn election(&self) -> Duration {
+    fn election_timeout(&self) -> Duration {
         Duration::from_millis(self.node.options().election_timeout_max_ms)
     }
 }
 
 /// Drops requests whose senders no longer wait, and takes new ones up to the limit. Beyond
 /// that, senders are refused once the channel is full.
-fn listen(incoming: &mut mpsc::Receiver<PendingRequest>, requests: &mut Vec<PendingRequest>) {
+fn receive_requests(
+    incoming: &mut mpsc::Receiver<PendingRequest>,
+    requests: &mut Vec<PendingRequest>,
+) {
     requests.retain(|pending| !pending.reply.is_closed() && Instant::now() < pending.deadline);
     while requests.len() < MAX_PENDING
         && let Ok(pending) = incoming.try_recv()
@@ -462,12 +472,12 @@ fn listen(incoming: &mut mpsc::Receiver<PendingRequest>, requests: &mut Vec<Pend
 /// record, and the dead one must not overwrite it.
 fn starts_to_record(
     view: &MembershipView,
-    election: Duration,
+    election_timeout: Duration,
     heard: impl Fn(u64) -> Option<(u64, u64)>,
     known: &BTreeMap<String, BootRecord>,
 ) -> Vec<(String, BootRecord)> {
     let answering =
-        view.members.iter().filter(|(_, seen)| is_responsive(seen.silent_for, election));
+        view.members.iter().filter(|(_, seen)| is_responsive(seen.silent_for, election_timeout));
     let starts = answering.filter_map(|(id, seen)| {
         let (boot_counter, nonce) = heard(*id)?;
         let incarnation = *seen.incarnation.as_bytes();
@@ -487,8 +497,8 @@ fn starts_to_record(
 
 /// Whether a member that has been silent for this long is still responsive. `None` means that it
 /// has not acknowledged this leader yet, or that its disk hangs.
-fn is_responsive(silent: Option<Duration>, election: Duration) -> bool {
-    silent.is_some_and(|silent| silent <= election)
+fn is_responsive(silent: Option<Duration>, election_timeout: Duration) -> bool {
+    silent.is_some_and(|silent| silent <= election_timeout)
 }
 
 fn reply(pending: PendingRequest, answer: Result<()>) {
@@ -648,10 +658,10 @@ mod tests {
             })
             .collect();
         let mut requests = Vec::new();
-        listen(&mut pending, &mut requests);
+        receive_requests(&mut pending, &mut requests);
         assert_eq!(requests.len(), MAX_PENDING);
         waiting.drain(..3);
-        listen(&mut pending, &mut requests);
+        receive_requests(&mut pending, &mut requests);
         assert_eq!((requests.len(), pending.len()), (MAX_PENDING, 7));
         assert_eq!(requests[0].request, MembershipRequest::Leave { raft_id: 3 });
     }

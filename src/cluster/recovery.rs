@@ -183,7 +183,7 @@ fn is_elsewhere(binding: &Binding, present: Option<ClusterId>) -> bool {
 }
 
 /// Probes the addresses of all other voters.
-async fn listen(node: &Node, membership: &Membership) -> BTreeMap<u64, VoterProbe> {
+async fn probe_voters(node: &Node, membership: &Membership) -> BTreeMap<u64, VoterProbe> {
     let (me, present) = (node.peers().local_node().raft_id, node.peers().cluster());
     let others: BTreeSet<u64> = membership.voters().filter(|id| *id != me).collect();
     // Recognizes a `Successor`. A node that waits to join is none: it is bound to the cluster, but
@@ -244,7 +244,7 @@ pub async fn check(node: &Node, cluster_id: &str) -> Result<()> {
         return refuse(Refusal::HasLeader(leader));
     }
     let membership = node.membership();
-    let heard = listen(node, &membership).await;
+    let heard = probe_voters(node, &membership).await;
     check_recoverable(node.peers().local_node().raft_id, &membership, &heard).or_else(refuse)
 }
 
@@ -260,7 +260,7 @@ pub async fn until_all_others_are_lost(node: &Node) {
             continue;
         }
         let membership = node.membership();
-        let heard = listen(node, &membership).await;
+        let heard = probe_voters(node, &membership).await;
         if all_others_are_lost(node.peers().local_node().raft_id, &membership, &heard) {
             return;
         }

@@ -43,7 +43,7 @@ const MIB: u64 = 1 << 20;
 ///
 /// # Errors
 /// If a proposal failed or its outcome is unknown. The caller retries.
-pub async fn found(node: &Node) -> Result<()> {
+pub async fn propose_initial(node: &Node) -> Result<()> {
     let members: Vec<_> = capabilities(node).into_values().collect();
     let level = node.state().read().feature_level();
     if let Some(level) = level_to_raise(level, &members) {
@@ -59,7 +59,7 @@ pub async fn found(node: &Node) -> Result<()> {
 /// Raises the feature level.
 ///
 /// # Errors
-/// As [`found`].
+/// As [`propose_initial`].
 pub async fn raise_level(node: &Node, level: u32) -> Result<()> {
     propose(node, Operation::RaiseLevel(level)).await?;
     tracing::info!(level, "every member supports this feature level: raised it");
@@ -71,7 +71,7 @@ pub async fn raise_level(node: &Node, level: u32) -> Result<()> {
 /// surcharge, and is renewed once the budget is up to date.
 ///
 /// # Errors
-/// As [`found`].
+/// As [`propose_initial`].
 pub(super) async fn keep_budget(
     node: &Node,
     baseline: &mut RoundingBaseline,

@@ -230,7 +230,7 @@ pub enum DistributionArg {
 }
 
 /// Operations in flight per stream, or per batch, by default.
-const TOGETHER: u32 = 64;
+const DEFAULT_BATCH: u32 = 64;
 
 impl Args {
     fn has_large_values(&self) -> bool {
@@ -258,10 +258,10 @@ impl Args {
         match (self.mode, self.depth, self.batch) {
             (None | Some(ModeArg::Unary), None, None) => Ok(Mode::Unary),
             (Some(ModeArg::Pipeline), depth, None) => {
-                Ok(Mode::Pipeline { depth: depth.unwrap_or(TOGETHER) })
+                Ok(Mode::Pipeline { depth: depth.unwrap_or(DEFAULT_BATCH) })
             }
             (Some(ModeArg::Batch), None, batch) => {
-                Ok(Mode::Batch { operations: batch.unwrap_or(TOGETHER) })
+                Ok(Mode::Batch { operations: batch.unwrap_or(DEFAULT_BATCH) })
             }
             (None, None, Some(operations)) => Ok(Mode::Batch { operations }),
             (Some(ModeArg::Unary | ModeArg::Pipeline), _, Some(_)) => unused("batch", "batch"),

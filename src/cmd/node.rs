@@ -79,7 +79,7 @@ pub(crate) async fn start(config: ServeConfig) -> Result<Server> {
 /// Turns `Invalid` into `Unavailable`, so that the exit code is not that of wrong usage, and a
 /// service manager restarts the node. The settings were validated earlier. So the cause is on
 /// another node, or in a file that others write, such as the credentials, and may go away.
-fn may_pass(error: Error) -> Error {
+fn as_retryable(error: Error) -> Error {
     match error {
         Error::Invalid(why) => Error::Unavailable(why),
         other => other,
@@ -92,7 +92,7 @@ pub(crate) async fn run(mut config: ServeConfig) -> Result<(), Failure> {
     let mut stop = StopSignal::listen(false)?;
     loop {
         notify("STATUS=reading the data directory");
-        let server = start(config.clone()).await.map_err(may_pass)?;
+        let server = start(config.clone()).await.map_err(as_retryable)?;
         notify("READY=1");
         tokio::select! {
             signal = stop.received() => {
@@ -101,7 +101,7 @@ pub(crate) async fn run(mut config: ServeConfig) -> Result<(), Failure> {
                 return Ok(server.shutdown(true).await?);
             }
             ended = server.ended() => match ended {
-                StopReason::Failed(error) => return Err(may_pass(error).into()),
+                StopReason::Failed(error) => return Err(as_retryable(error).into()),
                 StopReason::Restart { why } => tracing::warn!(why, "starting over"),
             },
             never = report(&server) => match never {},

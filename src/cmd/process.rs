@@ -36,7 +36,7 @@ const NO_HUGE_PAGES: &str = if cfg!(target_os = "linux") { ",thp:never" } else {
 
 /// Executes this program again with jemalloc's variable set, unless the variable already ends with
 /// `NO_HUGE_PAGES`. The process id stays the same.
-fn settle_allocator() {
+fn configure_allocator() {
     let (name, defaults) = ALLOCATOR;
     let present = env::var(name).ok().filter(|settings| !settings.is_empty());
     if present.as_ref().is_some_and(|settings| settings.ends_with(NO_HUGE_PAGES)) {
@@ -65,7 +65,7 @@ fn settle_allocator() {
 pub fn main() -> ExitCode {
     let cli = environment::parse();
     if matches!(&cli, Ok(cli) if matches!(cli.command, Command::Serve(_))) {
-        settle_allocator();
+        configure_allocator();
     }
     if matches!(&cli, Ok(Cli { command: Command::Serve(_) | Command::Dev(_), .. })) {
         // Without the log's thread, writing a line may block. If this fails, starting the log tries
@@ -90,7 +90,7 @@ pub fn main() -> ExitCode {
     }
     let cli = match cli {
         Ok(cli) => cli,
-        Err(error) => return not_parsed(&error),
+        Err(error) => return print_parse_error(&error),
     };
     let printer = Printer::new(cli.global.output);
     let exit = match run(cli) {
@@ -126,7 +126,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
 }
 
 /// Prints help, the version, or a usage error.
-fn not_parsed(error: &clap::Error) -> ExitCode {
+fn print_parse_error(error: &clap::Error) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             let _ = error.print();

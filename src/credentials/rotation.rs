@@ -20,7 +20,7 @@ use super::{files::Identity, tls};
 /// How long a removed authority is still trusted.
 const TRUST_AFTER_REMOVAL: Duration = Duration::from_secs(10 * 60);
 /// How long it may take until all nodes have read the same files.
-const SPREAD: Duration = Duration::from_secs(5 * 60);
+const PROPAGATION_TIME: Duration = Duration::from_secs(5 * 60);
 
 /// The CAs that this node trusts, and the certificate and private key that it presents.
 pub(super) struct Rotation {
@@ -86,7 +86,7 @@ impl Rotation {
     /// Whether a CA of this certificate has been known for so long that all nodes trust it.
     fn is_known_to_all(&self, identity: &Identity, now: Instant) -> bool {
         self.authorities.iter().any(|known| {
-            known.since.is_none_or(|since| now.duration_since(since) >= SPREAD)
+            known.since.is_none_or(|since| now.duration_since(since) >= PROPAGATION_TIME)
                 && tls::check(identity, std::slice::from_ref(&known.certificate)).is_ok()
         })
     }

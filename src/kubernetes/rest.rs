@@ -134,11 +134,11 @@ impl Client {
             // server asks for, if any.
             let (answer, wait) = match attempt(&account, &method, path, body.clone()).await {
                 Ok(Answer { status, headers, body }) => {
-                    let wait = may_pass(status).then(|| retry_after(&headers));
+                    let wait = is_transient(status).then(|| retry_after(&headers));
                     (Ok((status, body)), wait)
                 }
                 Err(Failure::Final(error)) => (Err(error), None),
-                Err(Failure::Passing(error)) => (Err(error), Some(None)),
+                Err(Failure::Transient(error)) => (Err(error), Some(None)),
             };
             let left = end.saturating_duration_since(Instant::now());
             let Some(asked) = wait.filter(|_| !left.is_zero()) else { return answer };
@@ -166,7 +166,7 @@ fn refusal(status: StatusCode, body: &[u8]) -> ApiError {
 }
 
 /// Whether a failure is transient, so that the same request may succeed later.
-fn may_pass(status: StatusCode) -> bool {
+fn is_transient(status: StatusCode) -> bool {
     status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error()
 }
 
@@ -186,7 +186,7 @@ enum Failure {
     /// This pod cannot send requests.
     Final(ApiError),
     /// The connection failed or broke.
-    Passing(ApiError),
+    Transient(ApiError),
 }
 
 /// Sends a request once, within `CALL_TIMEOUT`.
@@ -202,7 +202,7 @@ async fn attempt(
         // Only the service account's files cause an `ApiError` here.
         .map_err(|error| match error.downcast::<ApiError>() {
             Ok(error) => Failure::Final(*error),
-            Err(error) => Failure::Passing(ApiError::Unreachable(format!(
+            Err(error) => Failure::Transient(ApiError::Unreachable(format!(
                 "{method} {path} at {}: {}",
                 account.server,
                 with_causes(&*error)

@@ -35,11 +35,11 @@ use crate::admission::{Connection, Connections, Footprint, PortGroup, ReceiveQue
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection that must end, usually to make room for another, may take to finish its
 /// requests.
-const GIVE_WAY_TIMEOUT: Duration = Duration::from_secs(1);
+const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout instead if a connection ends because the node has no quorum (`is_sent_away`), or
 /// only to free its buffers (`is_retired`). It is long, because requests end at their own
 /// deadlines, and a Redis client that gets no reply may repeat a write.
-const SENT_AWAY_TIMEOUT: Duration = Duration::from_secs(120);
+const LONG_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The idle time before the first TCP keepalive probe. Load balancers forget connections that are
 /// silent for longer than some four minutes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
@@ -127,7 +127,7 @@ async fn first_byte<P: Protocol>(
     connection: &Connection,
 ) -> Option<u8> {
     let bounded = P::FOOTPRINT.map_or(Ok(()), |_| Footprint::bound_send_queue(stream));
-    if let Err(error) = prepare(stream).and(bounded) {
+    if let Err(error) = set_socket_options(stream).and(bounded) {
         tracing::debug!(%error, "cannot set the options of a connection");
     }
     let mut first = [0];
@@ -156,7 +156,7 @@ async fn serve_connection<P: Protocol>(
 ) {
     let begun = tokio::select! {
         biased;
-        begun = begin(stream, first_byte, connection, options) => begun,
+        begun = negotiate_tls(stream, first_byte, connection, options) => begun,
         () = connection.ended() => return,
     };
     match begun {
@@ -167,8 +167,8 @@ async fn serve_connection<P: Protocol>(
             // On a TLS port that also allows plain text, count this connection if it has no TLS.
             let plaintext = options.tls.as_ref().and_then(|tls| tls.plaintext.as_ref());
             let _counted = plaintext.filter(|_| !connection.has_tls()).map(|count| count());
-            let mut open = Open { stream: &mut stream, connection, is_done: false };
-            let deadline = speak(open.stream, protocol, connection, options).await;
+            let mut open = ResetGuard { stream: &mut stream, connection, is_done: false };
+            let deadline = serve_requests(open.stream, protocol, connection, options).await;
             open.is_done = true;
             drop(open);
             Box::pin(linger::close(stream, deadline)).await;
@@ -177,7 +177,7 @@ async fn serve_connection<P: Protocol>(
             tracing::debug!(address = %connection.address(), "refused a connection without TLS");
             // A client that does not read this sees the end of the connection.
             let _ = stream.write_all(protocol.needs_tls()).await;
-            Box::pin(linger::close(stream, Instant::now() + GIVE_WAY_TIMEOUT)).await;
+            Box::pin(linger::close(stream, Instant::now() + SHORT_DRAIN_TIMEOUT)).await;
         }
         Err(Refused::Failed(why)) => {
             tracing::debug!(address = %connection.address(), "refused a connection: {why}");
@@ -187,14 +187,14 @@ async fn serve_connection<P: Protocol>(
 
 /// A guard that resets the socket if the connection is cut off with a full send queue. After a
 /// plain close, the kernel would keep that queue for minutes.
-struct Open<'a> {
+struct ResetGuard<'a> {
     stream: &'a mut Stream,
     connection: &'a Connection,
     /// Whether the protocol has ended normally, and was not cut off.
     is_done: bool,
 }
 
-impl Drop for Open<'_> {
+impl Drop for ResetGuard<'_> {
     fn drop(&mut self) {
         if !self.is_done && self.connection.has_backlog() {
             let _ = SockRef::from(socket(self.stream)).set_linger(Some(Duration::ZERO));
@@ -203,7 +203,7 @@ impl Drop for Open<'_> {
 }
 
 /// Sets the options of a socket.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     // Answers are small, and clients wait for them.
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
@@ -228,14 +228,14 @@ impl<E: Into<io::Error>> From<E> for Refused {
 
 /// Runs the TLS handshake if the first byte starts one. Otherwise returns the plain stream, if the
 /// port allows plain text.
-async fn begin(
+async fn negotiate_tls(
     stream: TcpStream,
     first_byte: u8,
     connection: &Connection,
     options: &Options,
 ) -> Result<Stream, Refused> {
     match &options.tls {
-        Some(tls) if PortTls::is_spoken(first_byte) => {
+        Some(tls) if PortTls::starts_handshake(first_byte) => {
             let stream = Box::pin(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await??;
             connection.uses_tls(tls::names(&stream), tls.is_of_node(&stream));
             Ok(stream)
@@ -247,7 +247,7 @@ async fn begin(
 
 /// Serves requests until the connection ends, and then drains the requests in flight. Returns the
 /// deadline for closing the socket.
-async fn speak(
+async fn serve_requests(
     stream: &mut Stream,
     protocol: &impl Protocol,
     connection: &Arc<Connection>,
@@ -281,8 +281,8 @@ async fn speak(
     };
     let patience = match connection.port_closes() {
         true => options.drain,
-        false if connection.is_sent_away() || connection.is_retired() => SENT_AWAY_TIMEOUT,
-        false => GIVE_WAY_TIMEOUT,
+        false if connection.is_sent_away() || connection.is_retired() => LONG_DRAIN_TIMEOUT,
+        false => SHORT_DRAIN_TIMEOUT,
     };
     let deadline = Instant::now() + patience;
     // Drain. A shutdown of the port or a distrusted certificate can shorten the wait.
@@ -297,7 +297,7 @@ async fn speak(
             if is_trusted && refused.await.is_none() {
                 pending::<()>().await;
             }
-            time::sleep(GIVE_WAY_TIMEOUT).await;
+            time::sleep(SHORT_DRAIN_TIMEOUT).await;
         };
         tokio::select! {
             done = Box::pin(timeout_at(deadline, http)) => ended = done.ok(),
@@ -310,7 +310,7 @@ async fn speak(
         Some(Err(error)) => tracing::debug!(%error, "a connection failed"),
         None => connection.log_closing("its requests did not finish in time"),
     }
-    if connection.is_sent_away() { Instant::now() + GIVE_WAY_TIMEOUT } else { deadline }
+    if connection.is_sent_away() { Instant::now() + SHORT_DRAIN_TIMEOUT } else { deadline }
 }
 
 async fn accept_failed(error: &io::Error) {
@@ -398,7 +398,7 @@ mod tests {
         let connect = TcpStream::connect(listener.local_addr().unwrap());
         let (_client, accepted) = tokio::join!(connect, listener.accept());
         let (stream, _) = accepted.unwrap();
-        prepare(&stream).unwrap();
+        set_socket_options(&stream).unwrap();
         let socket = SockRef::from(&stream);
         assert!(socket.keepalive().unwrap());
         assert!(socket.tcp_keepalive_time().unwrap() <= Duration::from_secs(240));

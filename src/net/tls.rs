@@ -51,7 +51,7 @@ pub struct PortTls {
 
 impl PortTls {
     /// Whether a connection that begins with this byte uses TLS.
-    pub(super) fn is_spoken(first: u8) -> bool {
+    pub(super) fn starts_handshake(first: u8) -> bool {
         first == HANDSHAKE
     }
 

@@ -34,7 +34,7 @@ use super::{output::Output, spans};
 use crate::error::{Error, Result};
 
 /// How long an exiting process waits until its last lines are written.
-const LAST_LINES: Duration = Duration::from_secs(2);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The log target for the error that ends a process or a thread. No log level hides it.
 const FATAL: &str = "fatal";
 
@@ -214,7 +214,7 @@ pub fn last_words(why: &dyn fmt::Display) -> bool {
 /// Gives the log's reader a moment to take the last lines. Call it before the process ends.
 pub fn finish() {
     if let Some(log) = LOG.get() {
-        log.flush(LAST_LINES);
+        log.flush(EXIT_FLUSH_TIMEOUT);
     }
 }
 

@@ -21,7 +21,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The Secret and its copy.
-pub(super) struct CopiedKeys {
+pub(super) struct CredentialsCopy {
     pub(super) secret: Arc<dyn KeysSecret>,
     /// The credentials directory (`--keys-dir`).
     pub(super) dir: PathBuf,
@@ -31,7 +31,7 @@ pub(super) struct CopiedKeys {
     pub(super) hosts: Vec<String>,
 }
 
-impl CopiedKeys {
+impl CredentialsCopy {
     /// Waits until the directory has credentials. The copy from an earlier start is enough.
     pub(super) async fn wait(&self) {
         let mut last = None;
@@ -125,10 +125,10 @@ mod tests {
         Arc::new(Fake(Mutex::new((None, true))))
     }
 
-    fn node(secret: &Arc<Fake>, dir: &tempfile::TempDir) -> CopiedKeys {
+    fn node(secret: &Arc<Fake>, dir: &tempfile::TempDir) -> CredentialsCopy {
         let tls_name = "larder.cache.svc".into();
         let (dir, hosts) = (dir.path().to_owned(), vec!["*.larder-headless.cache.svc".into()]);
-        CopiedKeys { secret: secret.clone(), dir, tls_name, hosts }
+        CredentialsCopy { secret: secret.clone(), dir, tls_name, hosts }
     }
 
     #[tokio::test(start_paused = true)]

@@ -71,7 +71,7 @@ impl Lifecycle {
     pub(super) async fn run(mut self, bootstrap: Bootstrap<IdentityFile>) -> Result<StopReason> {
         let outcome = tokio::select! {
             outcome = bootstrap.run() => outcome?,
-            () = taken(&self.place) => {
+            () = until_dir_replaced(&self.place) => {
                 let why = "a disk was mounted at its data directory";
                 return Ok(StopReason::Restart { why });
             }
@@ -185,7 +185,7 @@ impl Lifecycle {
             report,
         );
         let on_majority_lost = self.config.on_majority_lost;
-        let left_alone = async {
+        let all_others_lost = async {
             match on_majority_lost {
                 OnMajorityLost::Wait => std::future::pending().await,
                 OnMajorityLost::Recover => {
@@ -201,12 +201,12 @@ impl Lifecycle {
         );
         tokio::select! {
             error = node.failed() => Ok(StopReason::Failed(error)),
-            error = self.placement.wrong_number(&node) => Ok(StopReason::Failed(error)),
+            error = self.placement.wait_for_shard_mismatch(&node) => Ok(StopReason::Failed(error)),
             () = given_up => self.give_up(&node, identity).await,
-            asked = to_be_recovered(&mut self.recovery_asked, &node) => {
+            asked = next_allowed_recovery(&mut self.recovery_asked, &node) => {
                 Ok(recover(&node, identity, &self.snapshots, Some(asked.answer)).await)
             }
-            () = left_alone => Ok(recover(&node, identity, &self.snapshots, None).await),
+            () = all_others_lost => Ok(recover(&node, identity, &self.snapshots, None).await),
             verdict = self_check => self.act_on(verdict, &node, identity, published).await,
         }
     }
@@ -326,15 +326,15 @@ impl Lifecycle {
 }
 
 /// Returns once the path of the data directory no longer leads to the directory that was opened.
-async fn taken(place: &OpenedDir) {
+async fn until_dir_replaced(place: &OpenedDir) {
     let mut looks = interval(LOOK_INTERVAL);
-    while !place.is_taken() {
+    while !place.is_replaced() {
         looks.tick().await;
     }
 }
 
 /// Waits for a request to recover that is allowed, and refuses all others.
-async fn to_be_recovered(
+async fn next_allowed_recovery(
     asked: &mut mpsc::Receiver<RecoveryRequest>,
     node: &Node,
 ) -> RecoveryRequest {

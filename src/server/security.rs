@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, interval},
 };
 
-use super::credentials_secret::CopiedKeys;
+use super::credentials_secret::CredentialsCopy;
 use crate::{
     config::{Plaintext, ServeConfig},
     credentials::NodeKeys,
@@ -59,7 +59,7 @@ impl Security {
             let domains: BTreeSet<String> =
                 of_shards.chain(config.domain()).chain(future.unwrap_or_default()).collect();
             let hosts = domains.iter().map(|domain| format!("*.{domain}")).collect();
-            let keys = CopiedKeys { secret, dir, tls_name: config.tls_name.clone(), hosts };
+            let keys = CredentialsCopy { secret, dir, tls_name: config.tls_name.clone(), hosts };
             keys.wait().await;
             serving.spawn(keys.follow());
         }

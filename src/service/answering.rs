@@ -61,14 +61,14 @@ pub struct Answering {
 }
 
 /// The stream of replies to one calling node. It ends with the last reference.
-struct Asker {
+struct ReplyStream {
     outbox: Arc<Outbox>,
     connection: Arc<Connection>,
     /// The highest feature level that the node can read.
     level: u32,
 }
 
-impl Drop for Asker {
+impl Drop for ReplyStream {
     fn drop(&mut self) {
         self.outbox.close();
     }
@@ -76,7 +76,7 @@ impl Drop for Asker {
 
 /// An encoded result, with its permit from the response budget. A result of up to `CALL_BYTES`
 /// needs none, because the permit of its call covers it.
-type Answered = (Bytes, Option<ResponsePermit>);
+type EncodedResult = (Bytes, Option<ResponsePermit>);
 
 impl Answering {
     /// Answers for the node behind `cluster`; `None` if that knows no shards.
@@ -104,8 +104,8 @@ impl Answering {
             head.headers.get(LEVEL_HEADER).and_then(|text| text.to_str().ok()?.parse().ok());
         let level = level.unwrap_or(SPREAD_LEVEL);
         connection.mark_as_link();
-        let asker = Arc::new(Asker { outbox: Arc::default(), connection, level });
-        let mut replies = hyper::Response::new(Arc::clone(&asker.outbox).body());
+        let stream = Arc::new(ReplyStream { outbox: Arc::default(), connection, level });
+        let mut replies = hyper::Response::new(Arc::clone(&stream.outbox).body());
         let cluster = self.router.own_cluster().map(|id| id.to_string()).unwrap_or_default();
         if let Ok(cluster) = cluster.parse() {
             replies.headers_mut().insert(CLUSTER_HEADER, cluster);
@@ -116,13 +116,13 @@ impl Answering {
             replies.headers_mut().insert(LOG_END_HEADER, end);
         }
         let receive = {
-            let (this, asker) = (Arc::clone(self), Arc::clone(&asker));
+            let (this, stream) = (Arc::clone(self), Arc::clone(&stream));
             let mut arrivals =
-                Inbound::new(calls, self.router.calls.clone(), Arc::clone(&asker.connection));
+                Inbound::new(calls, self.router.calls.clone(), Arc::clone(&stream.connection));
             async move {
                 while let Some(arrival) = arrivals.next().await {
-                    let (this, asker) = (Arc::clone(&this), Arc::clone(&asker));
-                    tokio::spawn(async move { this.reply(arrival, &asker).await });
+                    let (this, stream) = (Arc::clone(&this), Arc::clone(&stream));
+                    tokio::spawn(async move { this.reply(arrival, &stream).await });
                 }
             }
         };
@@ -131,7 +131,7 @@ impl Answering {
             let announce = async {
                 stopping.cancelled().await;
                 // A reply with id 0 tells the caller that this node is stopping.
-                asker.outbox.push(&Reply::default(), None);
+                stream.outbox.push(&Reply::default(), None);
                 std::future::pending().await
             };
             tokio::select! {
@@ -143,36 +143,37 @@ impl Answering {
     }
 
     /// Checks and runs one call, and queues its reply.
-    async fn reply(&self, InboundCall { id, mut call, permit }: InboundCall, asker: &Asker) {
+    async fn reply(&self, InboundCall { id, mut call, permit }: InboundCall, stream: &ReplyStream) {
         let installation = self.router.installation();
         if let Some(owner) = call.as_ref().ok().and_then(|call| self.mismatch(call, installation)) {
-            asker.outbox.push(&misdirected_reply(id, &owner), [permit]);
+            stream.outbox.push(&misdirected_reply(id, &owner), [permit]);
             return;
         }
         let traceparent = call.as_mut().map(|call| std::mem::take(&mut call.traceparent));
         let parents = Parents::of_traceparent(traceparent.unwrap_or_default());
         let call = call.and_then(|call| self.check(&call, installation).map(|()| call));
-        let (answer, more) = match parents.scope(self.run(call, asker)).await {
+        let (answer, more) = match parents.scope(self.run(call, stream)).await {
             Ok((answer, more)) => (Ok(answer), more),
             Err(error) => (Err(error), None),
         };
         let (bytes, permits) =
             (answer.as_ref().map_or(0, Bytes::len), more.into_iter().chain([permit]));
         let reply = Reply { log_end: self.router.log_end(), ..reply(id, answer) };
-        offload(bytes, move || asker.outbox.push(&reply, permits));
+        offload(bytes, move || stream.outbox.push(&reply, permits));
     }
 
     /// Executes a call within its timeout, and encodes the result.
-    async fn run(&self, call: Result<Call>, asker: &Asker) -> Result<Answered> {
+    async fn run(&self, call: Result<Call>, stream: &ReplyStream) -> Result<EncodedResult> {
         debug_assert!(self.frontend.sharded().is_none(), "a node may pass on a call");
         let call = call?;
         let ctx = Ctx::within(Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT));
-        let caller = call.number.map(|number| self.router.check_number(number)).transpose()?;
+        let write_number =
+            call.number.map(|number| self.router.check_number(number)).transpose()?;
         match call.request {
             // Only the write is not boxed: the other futures are several times as large.
-            Some(Request::Write(command)) => self.write(command, caller, asker, ctx).await,
-            Some(Request::Read(read)) => Box::pin(self.read(read, asker, ctx)).await,
-            Some(other) => Box::pin(self.answer(other, caller, asker, ctx)).await,
+            Some(Request::Write(command)) => self.write(command, write_number, stream, ctx).await,
+            Some(Request::Read(read)) => Box::pin(self.read(read, stream, ctx)).await,
+            Some(other) => Box::pin(self.answer(other, write_number, stream, ctx)).await,
             None => Err(Error::Unimplemented("this release does not know the call".into())),
         }
     }
@@ -214,24 +215,24 @@ impl Answering {
     }
 
     /// Waits for the permit for a reply of `bytes`. `None` if the reply needs none.
-    async fn reserve(&self, bytes: usize, asker: &Asker) -> Option<ResponsePermit> {
+    async fn reserve(&self, bytes: usize, stream: &ReplyStream) -> Option<ResponsePermit> {
         if bytes <= CALL_BYTES {
             return None;
         }
-        Box::pin(self.admission.responses.reserve_any(bytes, Some(&asker.connection))).await
+        Box::pin(self.admission.responses.reserve_any(bytes, Some(&stream.connection))).await
     }
 
     async fn write(
         &self,
         command: Bytes,
-        caller: Option<WriteNumber>,
-        asker: &Asker,
+        write_number: Option<WriteNumber>,
+        stream: &ReplyStream,
         ctx: Ctx,
-    ) -> Result<Answered> {
+    ) -> Result<EncodedResult> {
         let mut command =
             decode_command(command).map_err(|error| Error::Invalid(error.to_string()))?;
-        if let Some(caller) = caller {
-            number_forwarded(&mut command, caller, Bytes::new());
+        if let Some(write_number) = write_number {
+            number_forwarded(&mut command, write_number, Bytes::new());
         }
         if let Operation::Copy(batch) = &command.operation {
             self.router.check_own_disks(batch.bytes() as u64)?;
@@ -247,7 +248,7 @@ impl Answering {
             // memory: all calls could do that at once.
             let why = "too many large replies are waiting for other shards; nothing was applied; \
                        try again";
-            let reserved = Box::pin(timeout(ctx.timeout / 2, self.reserve(expected, asker))).await;
+            let reserved = Box::pin(timeout(ctx.timeout / 2, self.reserve(expected, stream))).await;
             permit = reserved.map_err(|_| Error::ResourceExhausted(why.into()))?;
         }
         let applied = self.frontend.cache.write(command, ctx.remaining(begun)).await?;
@@ -258,12 +259,12 @@ impl Answering {
         if permit.is_none() || bytes > expected {
             // Nobody may hold memory while waiting for more.
             drop(permit);
-            permit = self.reserve(bytes, asker).await;
+            permit = self.reserve(bytes, stream).await;
         }
         Ok((encode_applied(&applied), permit))
     }
 
-    async fn read(&self, read: pb::Read, asker: &Asker, ctx: Ctx) -> Result<Answered> {
+    async fn read(&self, read: pb::Read, stream: &ReplyStream, ctx: Ctx) -> Result<EncodedResult> {
         let overflow = if read.defers { Overflow::Defer } else { Overflow::Refuse };
         let mut left = read.value_bytes as usize;
         let mut work = WorkBudget::for_caller(&self.admission.work, read.offered_bytes);
@@ -278,7 +279,7 @@ impl Answering {
         if let Some(needed_bytes) = work.caller_needs() {
             return Ok((encode(&pb::ReadAnswer { needed_bytes, ..Default::default() }), None));
         }
-        let (done, permit) = (done?, self.permit_for(bytes, &mut work, asker).await);
+        let (done, permit) = (done?, self.permit_for(bytes, &mut work, stream).await);
         Ok((offload(weight + 4 * bytes, || read_answer(done, left)), permit))
     }
 
@@ -287,12 +288,12 @@ impl Answering {
         &self,
         bytes: usize,
         work: &mut WorkBudget,
-        asker: &Asker,
+        stream: &ReplyStream,
     ) -> Option<ResponsePermit> {
         let is_covered = work.covers(bytes);
         match work.take_permit().filter(|_| is_covered) {
             Some(permit) => Some(permit),
-            None => self.reserve(bytes, asker).await,
+            None => self.reserve(bytes, stream).await,
         }
     }
 
@@ -300,10 +301,10 @@ impl Answering {
     async fn answer(
         &self,
         request: Request,
-        caller: Option<WriteNumber>,
-        asker: &Asker,
+        write_number: Option<WriteNumber>,
+        stream: &ReplyStream,
         ctx: Ctx,
-    ) -> Result<Answered> {
+    ) -> Result<EncodedResult> {
         let Self { router, frontend, .. } = self;
         let answer = match request {
             Request::Write(_) | Request::Read(_) => return Err(unreadable("it has two kinds")),
@@ -312,14 +313,14 @@ impl Answering {
             Request::Changes(read) => {
                 let changes = self.stopping.run_until_cancelled(frontend.changes_for(&read, ctx));
                 let changes = changes.await.ok_or(Error::Shutdown)??;
-                return Ok(self.changes(&changes, read.keys_only, asker).await);
+                return Ok(self.changes(&changes, read.keys_only, stream).await);
             }
             Request::LastChanges(read) => match router.last_changes_for(&read, ctx).await? {
-                Some(changes) => return Ok(self.changes(&changes, read.keys_only, asker).await),
+                Some(changes) => return Ok(self.changes(&changes, read.keys_only, stream).await),
                 None => Bytes::new(),
             },
             Request::Report(asked) if asked.only_clock => encode(&router.clock_report(ctx).await?),
-            Request::Report(asked) => self.report(asked.with_reads, asker, ctx).await?,
+            Request::Report(asked) => self.report(asked.with_reads, stream, ctx).await?,
             Request::Outcome(asked) => {
                 let outcome = self.stopping.run_until_cancelled(router.answer_outcome(asked, ctx));
                 outcome.await.ok_or(Error::Shutdown)??
@@ -330,7 +331,7 @@ impl Answering {
             }
             Request::RunOnLeader(commands) | Request::RunChecked(commands) => {
                 let TxnResult { revision, answer } =
-                    frontend.cache.run_on_leader(commands, caller, ctx).await?;
+                    frontend.cache.run_on_leader(commands, write_number, ctx).await?;
                 encode(&pb::Ran { revision, answer })
             }
             Request::Redis(command) => {
@@ -338,8 +339,8 @@ impl Answering {
                     Error::Unavailable("the node serves no Redis clients; give it a port".into())
                 })?;
                 let mut work = WorkBudget::for_caller(&self.admission.work, command.offered_bytes);
-                let connection = Arc::clone(&asker.connection);
-                let answer = run(command, caller, connection, &mut work, ctx).await;
+                let connection = Arc::clone(&stream.connection);
+                let answer = run(command, write_number, connection, &mut work, ctx).await;
                 debug_assert!(
                     work.caller_needs().is_none()
                         || !answer.as_ref().is_ok_and(|answer| answer.revision > 0),
@@ -350,7 +351,7 @@ impl Answering {
                     None => answer?,
                 };
                 let bytes = answer.encoded_len();
-                let permit = self.permit_for(bytes, &mut work, asker).await;
+                let permit = self.permit_for(bytes, &mut work, stream).await;
                 return Ok((offload(bytes, move || encode(&answer)), permit));
             }
             Request::Words(pb::Words { from, words }) => {
@@ -373,25 +374,30 @@ impl Answering {
                 self.cluster.finish_upgrade(ctx).await.map(|()| Bytes::new())?
             }
         };
-        let permit = self.reserve(answer.len(), asker).await;
+        let permit = self.reserve(answer.len(), stream).await;
         Ok((answer, permit))
     }
 
     /// Encodes the changes for a watch, with a permit for their values.
-    async fn changes(&self, changes: &Changes, keys_only: bool, asker: &Asker) -> Answered {
+    async fn changes(
+        &self,
+        changes: &Changes,
+        keys_only: bool,
+        stream: &ReplyStream,
+    ) -> EncodedResult {
         let bytes = |change: &KeyChange| change.after().map_or(0, |after| after.value.len());
         let bytes = if keys_only { 0 } else { changes.changes.iter().map(bytes).sum() };
-        let permit = self.reserve(bytes, asker).await;
+        let permit = self.reserve(bytes, stream).await;
         (changes_answer(changes, keys_only), permit)
     }
 
     /// Encodes this shard's status report. It is *confirmed* if a quorum was reached within half of
     /// the timeout. `with_reads` adds the hits and misses.
-    async fn report(&self, with_reads: bool, asker: &Asker, ctx: Ctx) -> Result<Bytes> {
+    async fn report(&self, with_reads: bool, stream: &ReplyStream, ctx: Ctx) -> Result<Bytes> {
         let (begun, half) = (Instant::now(), Ctx::within(ctx.timeout / 2));
         let has_leader = self.router.node()?.live_leader().is_some();
         let is_confirmed = has_leader && self.router.catch_up(half).await.is_ok();
-        let mut report = self.router.report_at_level(is_confirmed, asker.level)?;
+        let mut report = self.router.report_at_level(is_confirmed, stream.level)?;
         if !is_confirmed && report.problem.is_empty() {
             report.problem = "no majority of its nodes is reachable".into();
         }

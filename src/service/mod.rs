@@ -84,7 +84,7 @@ pub use operations::backup_stream::RunningBackup;
 pub use operations::batch::RequestBatch;
 pub use operations::bulk_delete::BulkDeleted;
 pub use operations::executor::{BatchDone, BatchResult, Overflow, too_many_values};
-pub use operations::follower::{Followed, PartitionFollower};
+pub use operations::follower::{PartitionUpdate, PartitionWatcher};
 pub use operations::leases::{Fill, LockWait, Locked};
 pub(crate) use operations::reading::{MAX_ATOMIC_READ_BYTES, read_too_large};
 pub use operations::scan::{

@@ -216,13 +216,13 @@ impl Client {
         kind: Kind,
         request: Q,
     ) -> Result<Q::Answer, ClientError> {
-        let answer = self.exchange_once(endpoint, kind, unary(request)).await?;
+        let answer = self.exchange_with_endpoint(endpoint, kind, unary(request)).await?;
         read_answer(kind, answer)
     }
 
     /// Sends an encoded request to one endpoint. Retries at most once, on a new connection: after a
     /// token rotation, if the request was not sent, or if the connection broke during a read.
-    async fn exchange_once(
+    async fn exchange_with_endpoint(
         &self,
         endpoint: &Endpoint,
         kind: Kind,
@@ -241,7 +241,7 @@ impl Client {
             Kind::Read => unreached(),
             Kind::Write | Kind::Once => ClientError::OutcomeUnknown(sentence()),
         };
-        let mut again = true;
+        let mut may_retry = true;
         loop {
             let connected = timeout_at(deadline, self.pool.connection(&remote, self.lane))
                 .await
@@ -257,12 +257,12 @@ impl Client {
                 Ok(answer) => return Ok(answer),
                 Err(status) => classify(&status),
             };
-            let (error, surely_not_done) = match failure {
+            let (error, is_safe_to_retry) = match failure {
                 Failure::Answered(refusal)
-                    if again && connection.shows_old_token(&refusal, &self.pool.options) =>
+                    if may_retry && connection.shows_old_token(&refusal, &self.pool.options) =>
                 {
                     connection.replace();
-                    again = false;
+                    may_retry = false;
                     continue;
                 }
                 Failure::Answered(refusal) => return Err(ClientError::Refused(Box::new(refusal))),
@@ -279,10 +279,10 @@ impl Client {
                 Failure::Broken(why) => (ClientError::Broken(format!("{endpoint}: {why}")), true),
             };
             connection.discard();
-            if !again || !surely_not_done {
+            if !may_retry || !is_safe_to_retry {
                 return Err(error);
             }
-            again = false;
+            may_retry = false;
         }
     }
 
@@ -291,7 +291,8 @@ impl Client {
     pub async fn status_all(&self) -> Vec<EndpointStatus> {
         let configured = self.pool.configured();
         let mut all =
-            join_all(configured.into_iter().map(|endpoint| self.ask(endpoint, true))).await;
+            join_all(configured.into_iter().map(|endpoint| self.endpoint_status(endpoint, true)))
+                .await;
         if all.iter().all(|one| one.result.is_err()) {
             return all;
         }
@@ -314,7 +315,7 @@ impl Client {
         let further = further.into_iter().map(|(shard, member)| async move {
             match member.client_address.parse::<Endpoint>() {
                 Ok(endpoint) => {
-                    let asked = self.ask(endpoint, false).await;
+                    let asked = self.endpoint_status(endpoint, false).await;
                     let shard = asked.shard.or(Some(shard));
                     EndpointStatus { node: asked.node.or(Some(member.node)), shard, ..asked }
                 }
@@ -346,7 +347,7 @@ impl Client {
         Ok(patient.shards().await?.shards.into_iter().flat_map(of_shard).collect())
     }
 
-    async fn ask(&self, endpoint: Endpoint, configured: bool) -> EndpointStatus {
+    async fn endpoint_status(&self, endpoint: Endpoint, configured: bool) -> EndpointStatus {
         let result = self.status(&endpoint).await;
         let node = result.as_ref().ok().map(|status| status.header.node.clone());
         let shard = result.as_ref().ok().map(|status| status.shard);

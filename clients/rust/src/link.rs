@@ -35,7 +35,7 @@ pub(super) struct Link {
     /// The last verdict of `readiness` on whether calls should leave this connection.
     pub(super) last_check: LastCheck,
     /// When the last health check began.
-    checked: Mutex<Option<Instant>>,
+    health_checked_at: Mutex<Option<Instant>>,
 }
 
 impl Link {
@@ -46,16 +46,16 @@ impl Link {
             streams: AtomicU64::new(0),
             is_silent: AtomicBool::new(false),
             last_check: LastCheck::default(),
-            checked: Mutex::default(),
+            health_checked_at: Mutex::default(),
         }
     }
 
     /// Whether a health check may begin: at most one does in each `interval`.
     pub(super) fn begin_check(&self, interval: Duration) -> bool {
-        let mut checked = lock(&self.checked);
-        let is_due = checked.is_none_or(|at| at.elapsed() >= interval);
+        let mut health_checked_at = lock(&self.health_checked_at);
+        let is_due = health_checked_at.is_none_or(|at| at.elapsed() >= interval);
         if is_due {
-            *checked = Some(Instant::now());
+            *health_checked_at = Some(Instant::now());
         }
         is_due
     }

@@ -32,7 +32,7 @@ use super::{
 };
 
 /// While the cache is used, it reads a mark this many times within `max_staleness`.
-const MARKS: u32 = 4;
+const MARKS_PER_STALENESS: u32 = 4;
 /// Counted bytes of an entry besides its key and value.
 const OVERHEAD: usize = 128;
 /// The most marks that wait for the watch. Further ones would hardly tell more.
@@ -105,7 +105,7 @@ struct CachedValue {
     /// When its time to live ends at the earliest.
     until: Option<Instant>,
     /// Identifies this insertion in `Entries::order`. Items there with an older id are stale.
-    place: u64,
+    insertion_id: u64,
     /// Whether the value was read since eviction last passed it.
     used: bool,
 }
@@ -117,7 +117,7 @@ struct Entries {
     /// The eviction queue: keys with their insertion ids, the oldest first.
     order: VecDeque<(Bytes, u64)>,
     /// The id of the latest insertion.
-    places: u64,
+    last_insertion_id: u64,
     bytes: usize,
     /// Keys that are being read from the cluster.
     reading: HashMap<Bytes, Readers>,
@@ -129,9 +129,9 @@ struct Entries {
     /// Marks that the watch has not passed: when they were sent, and their revision.
     marks: VecDeque<(Instant, u64)>,
     /// Every write acknowledged before this time is known here.
-    fresh: Option<Instant>,
+    fresh_as_of: Option<Instant>,
     /// Whether the cache was used since the last mark was sent.
-    asked: bool,
+    used_since_mark: bool,
     stats: NearStats,
 }
 
@@ -199,7 +199,7 @@ impl NearCache {
         let sent = Instant::now();
         let result = shared.client.get(key.clone()).await?;
         let mut entries = lock(&shared.entries);
-        entries.marked(sent, result.header.revision);
+        entries.record_mark(sent, result.header.revision);
         if entries.watch == reading.watch {
             entries.keep(&key, &result, sent, shared.options.capacity);
         }
@@ -248,14 +248,14 @@ impl Shared {
         let NearOptions { prefix, max_staleness, .. } = &self.options;
         let options =
             WatchOptions { prefix: prefix.clone(), keys_only: true, ..WatchOptions::default() };
-        Progress::begin(&self.client, options, *max_staleness / MARKS).await
+        Progress::begin(&self.client, options, *max_staleness / MARKS_PER_STALENESS).await
     }
 
     /// Removes the keys that change, for ever. If the watch fails, clears the cache and watches
     /// again.
     async fn follow(&self, mut watch: Progress) {
         loop {
-            match watch.more().await {
+            match watch.next_response().await {
                 Ok(()) => lock(&self.entries).follow(&mut watch),
                 // The changes were missed, or the role has changed.
                 Err(_) => {
@@ -284,11 +284,11 @@ impl Shared {
             prefix => prefix.clone(),
         };
         loop {
-            sleep(self.options.max_staleness / MARKS).await;
-            if std::mem::take(&mut lock(&self.entries).asked) {
+            sleep(self.options.max_staleness / MARKS_PER_STALENESS).await;
+            if std::mem::take(&mut lock(&self.entries).used_since_mark) {
                 let sent = Instant::now();
                 if let Ok(result) = self.client.get(key.clone()).await {
-                    lock(&self.entries).marked(sent, result.header.revision);
+                    lock(&self.entries).record_mark(sent, result.header.revision);
                 }
             }
         }
@@ -299,9 +299,10 @@ impl Entries {
     /// What the cache knows of a key: its value, or `Some(None)` if the key does not exist. `None`
     /// if the cluster must be asked.
     fn find(&mut self, key: &Bytes, max_staleness: Duration) -> Option<Option<Versioned>> {
-        self.asked = true;
+        self.used_since_mark = true;
         let now = Instant::now();
-        let is_fresh = self.fresh.is_some_and(|fresh| now - fresh <= max_staleness);
+        let is_fresh =
+            self.fresh_as_of.is_some_and(|fresh_as_of| now - fresh_as_of <= max_staleness);
         let found = self.cached.get_mut(key).filter(|_| is_fresh);
         let Some(found) = found.filter(|cached| cached.until.is_none_or(|until| now < until))
         else {
@@ -314,9 +315,9 @@ impl Entries {
     }
 
     /// Records a mark: a read that was sent at `sent` has returned `revision`.
-    fn marked(&mut self, sent: Instant, revision: u64) {
+    fn record_mark(&mut self, sent: Instant, revision: u64) {
         if revision <= self.watched {
-            self.fresh = self.fresh.max(Some(sent));
+            self.fresh_as_of = self.fresh_as_of.max(Some(sent));
         } else if self.marks.len() < MAX_MARKS
             && self.marks.back().is_none_or(|(last, _)| *last < sent)
         {
@@ -347,7 +348,7 @@ impl Entries {
         while let Some((sent, mark)) = self.marks.front()
             && *mark <= self.watched
         {
-            self.fresh = self.fresh.max(Some(*sent));
+            self.fresh_as_of = self.fresh_as_of.max(Some(*sent));
             self.marks.pop_front();
         }
     }
@@ -359,34 +360,38 @@ impl Entries {
             return;
         }
         self.remove(key);
-        self.places += 1;
+        self.last_insertion_id += 1;
         let key = Bytes::copy_from_slice(key);
         let (value, until) = (result.found.as_ref().map(owned), result.ttl.map(|ttl| sent + ttl));
         self.bytes += size(&key, value.as_ref());
-        self.order.push_back((key.clone(), self.places));
-        self.cached.insert(key, CachedValue { value, until, place: self.places, used: false });
+        self.order.push_back((key.clone(), self.last_insertion_id));
+        self.cached.insert(
+            key,
+            CachedValue { value, until, insertion_id: self.last_insertion_id, used: false },
+        );
         while self.bytes > capacity
-            && let Some((key, place)) = self.order.pop_front()
+            && let Some((key, insertion_id)) = self.order.pop_front()
         {
-            self.pass(key, place);
+            self.evict_or_requeue(key, insertion_id);
         }
         // The queue's stale items must not pile up.
         if self.order.len() > 2 * self.cached.len() + 64 {
             let cached = &self.cached;
-            self.order
-                .retain(|(key, place)| cached.get(key).is_some_and(|one| one.place == *place));
+            self.order.retain(|(key, insertion_id)| {
+                cached.get(key).is_some_and(|one| one.insertion_id == *insertion_id)
+            });
         }
     }
 
     /// Handles an item from the front of the eviction queue: evicts its key, or requeues a used
     /// one.
-    fn pass(&mut self, key: Bytes, place: u64) {
+    fn evict_or_requeue(&mut self, key: Bytes, insertion_id: u64) {
         match self.cached.get_mut(&key) {
-            Some(cached) if cached.place == place && cached.used => {
+            Some(cached) if cached.insertion_id == insertion_id && cached.used => {
                 cached.used = false;
-                self.order.push_back((key, place));
+                self.order.push_back((key, insertion_id));
             }
-            Some(cached) if cached.place == place => self.remove(&key),
+            Some(cached) if cached.insertion_id == insertion_id => self.remove(&key),
             _ => {}
         }
     }
@@ -446,7 +451,7 @@ mod tests {
 
     #[test]
     fn a_value_that_changed_while_it_was_read_is_not_kept() {
-        let mut entries = Entries { fresh: Some(Instant::now()), ..Entries::default() };
+        let mut entries = Entries { fresh_as_of: Some(Instant::now()), ..Entries::default() };
         for (revision, kept) in [(4, false), (5, true)] {
             entries.reading.insert("k".into(), Readers { count: 1, changed: 0 });
             entries.changed(&"k".into(), 5);
@@ -462,7 +467,7 @@ mod tests {
         let mut entries = Entries::default();
         entries.reading.insert("k".into(), Readers { count: 1, changed: 0 });
         entries.keep(&"k".into(), &read(7, 1), Instant::now(), 1000);
-        entries.marked(Instant::now(), 7);
+        entries.record_mark(Instant::now(), 7);
         assert!(!has(&mut entries, "k"));
         entries.watched_until(6);
         assert!(!has(&mut entries, "k"));
@@ -475,7 +480,7 @@ mod tests {
     #[test]
     fn the_capacity_holds_and_used_values_stay() {
         const CAPACITY: usize = 10_000;
-        let mut entries = Entries { fresh: Some(Instant::now()), ..Entries::default() };
+        let mut entries = Entries { fresh_as_of: Some(Instant::now()), ..Entries::default() };
         for number in 0..1000 {
             for key in ["used".to_owned(), number.to_string()] {
                 let key = Bytes::from(key);

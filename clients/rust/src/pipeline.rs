@@ -119,7 +119,7 @@ pub struct Pipeline {
 struct Shared {
     state: Mutex<State>,
     /// One permit for each operation in flight.
-    room: Arc<Semaphore>,
+    operation_slots: Arc<Semaphore>,
     /// One permit for each byte in flight.
     bytes: Arc<Semaphore>,
     timeout: Duration,
@@ -152,7 +152,7 @@ struct Waiting {
     since: Instant,
     reply: oneshot::Sender<Result<Answer, ClientError>>,
     /// The operation's permits of both semaphores, held until its response arrives.
-    _room: [OwnedSemaphorePermit; 2],
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
 /// A future for the outcome of one operation. Dropping it does not cancel the operation.
@@ -278,7 +278,7 @@ impl Client {
         let shared = || {
             Arc::new(Shared {
                 state: Mutex::default(),
-                room: Arc::new(Semaphore::new(options.in_flight)),
+                operation_slots: Arc::new(Semaphore::new(options.in_flight)),
                 bytes: Arc::new(Semaphore::new(MAX_BYTES)),
                 timeout: self.timeout,
                 keyspace: Arc::clone(&self.keyspace),
@@ -358,7 +358,7 @@ impl Pipeline {
         let shared = &self.shared;
         // A larger operation is in flight alone.
         let bytes = u32::try_from(bytes.min(MAX_BYTES)).unwrap_or(u32::MAX);
-        let of_operations = Arc::clone(&shared.room).acquire_owned().await;
+        let of_operations = Arc::clone(&shared.operation_slots).acquire_owned().await;
         let of_bytes = Arc::clone(&shared.bytes).acquire_many_owned(bytes).await;
         let (reply, answer) = oneshot::channel();
         let mut state = lock(&shared.state);
@@ -375,7 +375,7 @@ impl Pipeline {
             kind: access.kind(),
             since: Instant::now(),
             reply,
-            _room: [of_operations, of_bytes],
+            _permits: [of_operations, of_bytes],
         });
         let id = request.id;
         state.outbox.push_back(request);
@@ -464,7 +464,7 @@ impl Shared {
         state.broken = Some(broken);
         let transport = state.transport.take();
         drop(state);
-        self.room.close();
+        self.operation_slots.close();
         self.bytes.close();
         wake(transport);
         for (waiting, error) in waiting.into_iter().zip(errors) {

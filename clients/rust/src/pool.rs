@@ -84,7 +84,7 @@ struct Routes {
     /// The id of the cluster and the endpoint that reported it first. All others must match.
     cluster: Option<(String, Endpoint)>,
     /// When the leader was last looked up or learned.
-    asked: Option<Instant>,
+    leader_checked_at: Option<Instant>,
     placement: Placement,
     /// When to look for shards next; `None` before the first connection.
     list_at: Option<Instant>,
@@ -234,7 +234,7 @@ impl Pool {
         }
         let mut routes = lock(&self.routes);
         let now = Instant::now();
-        routes.asked = Some(now);
+        routes.leader_checked_at = Some(now);
         if self.shard.is_none() {
             // Delay the first listing: a short-lived client never needs to know the shards.
             routes.list_at.get_or_insert(now + REFRESH_UNKNOWN);
@@ -282,7 +282,7 @@ impl Pool {
         if let Some(remote) = remote {
             routes.placement.set_leader(hint.id, &remote);
             routes.leader = Some(remote);
-            routes.asked = Some(Instant::now());
+            routes.leader_checked_at = Some(Instant::now());
         }
     }
 
@@ -339,8 +339,10 @@ impl Pool {
                 Some(_) => self.options.refresh,
                 None => self.options.refresh.min(REFRESH_UNKNOWN),
             };
-            match routes.asked {
-                Some(asked) if now.duration_since(asked) >= period => routes.asked = Some(now),
+            match routes.leader_checked_at {
+                Some(leader_checked_at) if now.duration_since(leader_checked_at) >= period => {
+                    routes.leader_checked_at = Some(now)
+                }
                 // Not connected yet: connecting looks up the leader anyway.
                 _ => return,
             }

@@ -88,11 +88,11 @@ impl Pool {
         should_leave
     }
 
-    /// Whether a ready node responds on any connection but `than`. With a `shard`, only its nodes
-    /// count.
-    async fn is_another_ready(self: &Arc<Self>, than: &Connection, shard: Option<u32>) -> bool {
+    /// Whether a ready node responds on any connection but `excluded`. With a `shard`, only its
+    /// nodes count.
+    async fn is_another_ready(self: &Arc<Self>, excluded: &Connection, shard: Option<u32>) -> bool {
         for remote in self.order(Prefer::Leader, "") {
-            if let Some(other) = self.other_status(&remote, than).await
+            if let Some(other) = self.other_status(&remote, excluded).await
                 && other.ready
                 && shard.is_none_or(|shard| shard == other.shard)
             {
@@ -102,14 +102,14 @@ impl Pool {
         false
     }
 
-    /// The status of the node at `remote`. `None` if it does not respond, or if `than` is still a
-    /// current connection to `remote`.
+    /// The status of the node at `remote`. `None` if it does not respond, or if `excluded` is still
+    /// a current connection to `remote`.
     async fn other_status(
         self: &Arc<Self>,
         remote: &Arc<Remote>,
-        than: &Connection,
+        excluded: &Connection,
     ) -> Option<StatusResponse> {
-        if Arc::ptr_eq(remote, &than.remote) && than.is_current() {
+        if Arc::ptr_eq(remote, &excluded.remote) && excluded.is_current() {
             return None;
         }
         let other = timeout(self.max_silence(), self.connection(remote, Lane::Calls)).await;

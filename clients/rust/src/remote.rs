@@ -177,7 +177,7 @@ struct State {
     /// The checks since it went down.
     rechecks: u32,
     /// The last failure to connect.
-    refused: Option<(Instant, ConnectFailure)>,
+    last_failure: Option<(Instant, ConnectFailure)>,
 }
 
 impl State {
@@ -254,17 +254,18 @@ impl Remote {
         let mut hello = None;
         let made = cell
             .get_or_try_init(|| async {
-                if let Some(failure) = self.refused_since(begun) {
+                if let Some(failure) = self.failure_since(begun) {
                     return Err(failure);
                 }
                 let (channel, members) =
                     dial(&self.endpoint, &self.last_ip, options, shard.is_some())
                         .await
-                        .map_err(|failure| self.refuse(failure))?;
-                check(&members).map_err(|error| self.refuse(ConnectFailure::Wrong(error)))?;
+                        .map_err(|failure| self.record_failure(failure))?;
+                check(&members)
+                    .map_err(|error| self.record_failure(ConnectFailure::Wrong(error)))?;
                 if let Some(shard) = shard {
                     let checked = check_shard(&self.endpoint, channel.clone(), options, shard);
-                    checked.await.map_err(|failure| self.refuse(failure))?;
+                    checked.await.map_err(|failure| self.record_failure(failure))?;
                 }
                 hello = Some(members);
                 Ok(channel)
@@ -294,19 +295,19 @@ impl Remote {
 
     /// The last failure to connect, if it came after `begun`. Calls that have waited for that
     /// attempt share its failure, and do not dial again.
-    fn refused_since(&self, begun: Instant) -> Option<ConnectFailure> {
+    fn failure_since(&self, begun: Instant) -> Option<ConnectFailure> {
         let state = lock(&self.state);
         state
-            .refused
+            .last_failure
             .as_ref()
             .filter(|(when, _)| *when >= begun)
             .map(|(_, failure)| failure.clone())
     }
 
     /// Marks the endpoint as down, and stores the failure for the calls that wait.
-    fn refuse(&self, failure: ConnectFailure) -> ConnectFailure {
+    fn record_failure(&self, failure: ConnectFailure) -> ConnectFailure {
         self.mark_down();
-        lock(&self.state).refused = Some((Instant::now(), failure.clone()));
+        lock(&self.state).last_failure = Some((Instant::now(), failure.clone()));
         failure
     }
 

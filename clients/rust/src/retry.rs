@@ -216,16 +216,19 @@ impl Client {
                 connection.replace();
                 continue;
             }
-            if let Err(error) = self.after(&mut attempts, kind, &connection, failure).await {
+            if let Err(error) = self.prepare_retry(&mut attempts, kind, &connection, failure).await
+            {
                 break error;
             }
         };
-        self.fail(attempts, error, left_behind).await.map_err(|error| error.naming(&self.keyspace))
+        self.finish_failed_call(attempts, error, left_behind)
+            .await
+            .map_err(|error| error.naming(&self.keyspace))
     }
 
     /// Ends a call whose last attempt has failed with `error`. Unless that error proves the write's
     /// outcome, waits for the attempts in `left_behind`, whose replies may still prove it.
-    async fn fail<A>(
+    async fn finish_failed_call<A>(
         &self,
         mut attempts: Attempts,
         mut error: ClientError,
@@ -253,14 +256,14 @@ impl Client {
     ///
     /// # Errors
     /// If there is no next attempt.
-    async fn after(
+    async fn prepare_retry(
         &self,
         attempts: &mut Attempts,
         kind: Kind,
         connection: &Connection,
         failure: Failure,
     ) -> Result<(), ClientError> {
-        self.note(connection, &failure);
+        self.record_failure(connection, &failure);
         match decide(kind, &connection.remote, failure, self.timeout) {
             Next::OtherEndpoint(error) => attempts.failed(&connection.remote, error),
             Next::Wait(error, hint) => {
@@ -333,7 +336,7 @@ impl Client {
     }
 
     /// Records what a failure says about the endpoint and the leader.
-    fn note(&self, connection: &Connection, failure: &Failure) {
+    fn record_failure(&self, connection: &Connection, failure: &Failure) {
         match failure {
             Failure::NotSent(_) | Failure::Broken(_) => {
                 connection.discard();
@@ -567,7 +570,7 @@ fn after_refusal(kind: Kind, refusal: Refusal) -> Next {
     let busy = refusal.code == Code::ResourceExhausted
         && (refusal.reason == "RESOURCE_EXHAUSTED"
             || (kind == Kind::Once && refusal.reason == "TOO_MANY"));
-    let again = busy
+    let may_retry = busy
         || match kind {
             Kind::Write => refusal.applied == Applied::No && refusal.code == Code::Unavailable,
             // The node only knew the deadline of this attempt. The call may have more time.
@@ -584,7 +587,7 @@ fn after_refusal(kind: Kind, refusal: Refusal) -> Next {
         };
     let hint = refusal.retry_after;
     let error = ClientError::Refused(Box::new(refusal));
-    match (again, busy) {
+    match (may_retry, busy) {
         (false, _) => Next::Fail(error),
         (true, true) => Next::Wait(error, hint),
         (true, false) => Next::OtherEndpoint(error),

@@ -256,13 +256,13 @@ impl Progress {
             if let Some(change) = self.changes.pop_front() {
                 return Ok(Some((change, self)));
             }
-            self.more().await?;
+            self.next_response().await?;
         }
     }
 
     /// Waits for the next response, and reconnects as needed. The response may have only a
     /// position.
-    pub(super) async fn more(&mut self) -> Result<(), ClientError> {
+    pub(super) async fn next_response(&mut self) -> Result<(), ClientError> {
         loop {
             let done = match self.stream {
                 Some(_) => self.receive().await.map(|()| true),

@@ -292,7 +292,7 @@ impl Rejection {
     }
 
     /// Whether the same request may succeed a moment later.
-    pub fn passes(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::NotOpen
@@ -479,7 +479,7 @@ impl Error {
             | Self::Starting(_)
             | Self::ResourceExhausted(_)
             | Self::Shutdown => true,
-            Self::Rejected(rejection) => rejection.passes(),
+            Self::Rejected(rejection) => rejection.is_transient(),
             Self::DeadlineExceeded(_)
             | Self::OutcomeUnknown(_)
             | Self::Invalid(_)

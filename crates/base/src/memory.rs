@@ -46,9 +46,9 @@ const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
 /// The level is `Tight`, and idle caches are freed, this far below the `used` watermark.
 const TRIM_BYTES: u64 = 8 * MIB;
 /// The range of the random pause before each check of `exhaustion`.
-const PATIENCE_MS: Range<u64> = 50..250;
+const EXHAUSTION_CHECK_MS: Range<u64> = 50..250;
 /// For how long a [`promise`] holds.
-const PROMISE: Duration = Duration::from_secs(2);
+const PROMISE_TTL: Duration = Duration::from_secs(2);
 /// How often waiting work looks at the memory again.
 pub const POLL: Duration = Duration::from_millis(2);
 
@@ -179,7 +179,7 @@ static PROCESS: OnceLock<Process> = OnceLock::new();
 
 /// Sets the memory limit of this process, once. The limit of its control group applies too.
 pub fn set_limit(limit: u64, group: Option<Cgroup>) {
-    let (marks, meter) = (Watermarks::of(limit), Meter::within(limit, group));
+    let (marks, meter) = (Watermarks::of(limit), Meter::with_limit(limit, group));
     let (holds, waited_us, promised) = Default::default();
     PROCESS.get_or_init(|| Process { marks, meter, holds, waited_us, promised });
 }
@@ -236,7 +236,7 @@ pub fn has_unpromised_room_for(bytes: u64) -> bool {
 /// earlier one, and expires unless it is renewed.
 pub fn promise(bytes: u64) {
     if let Some(process) = PROCESS.get() {
-        *process.promised.lock() = Some((bytes, Instant::now() + PROMISE));
+        *process.promised.lock() = Some((bytes, Instant::now() + PROMISE_TTL));
     }
 }
 
@@ -268,7 +268,7 @@ pub fn must_wait() -> bool {
 pub async fn exhaustion() {
     let Some(Process { marks, meter, .. }) = PROCESS.get() else { return pending().await };
     loop {
-        tokio::time::sleep(Duration::from_millis(rand::random_range(PATIENCE_MS))).await;
+        tokio::time::sleep(Duration::from_millis(rand::random_range(EXHAUSTION_CHECK_MS))).await;
         if meter.resident() > marks.resident && meter.usage().used() > marks.resident {
             return;
         }
@@ -327,15 +327,15 @@ impl Hold {
 
     /// Whether writes wait because of this hold.
     pub fn is_in_the_way(&self) -> bool {
-        self.among(|number| Some(number) == self.0) && is_short()
+        self.any_over_allowance(|number| Some(number) == self.0) && is_short()
     }
 
     /// Whether other work retains memory that it will free.
     pub fn others_retain(&self) -> bool {
-        self.among(|number| Some(number) != self.0)
+        self.any_over_allowance(|number| Some(number) != self.0)
     }
 
-    fn among(&self, which: impl Fn(u64) -> bool) -> bool {
+    fn any_over_allowance(&self, which: impl Fn(u64) -> bool) -> bool {
         PROCESS.get().is_some_and(|process| process.holds.retain_much(which))
     }
 }

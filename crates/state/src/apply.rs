@@ -25,7 +25,8 @@ pub use self::meter::METERED_LEVEL;
 pub(super) use self::{
     data::{check_type, parse_number},
     forecast::{
-        ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, is_small, is_small_delta, is_small_number,
+        ELEMENT_BYTES, Forecast, KeyForecast, LEAST_FIELD_BYTES, is_small, is_small_delta,
+        is_small_number,
     },
     meter::{Meter, MeterKey},
 };
@@ -33,7 +34,7 @@ pub(super) use self::{
 use super::{
     Applied, Cause, Command, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES, Machine, Operation, Outcome,
     Txn, WriteNumber, codec, hash::EntryHash, history::History, keyspace::Keyspace, leases::Leases,
-    map::Record, partition, sessions::Known,
+    map::Record, partition, sessions::SessionLookup,
 };
 use crate::{
     error::Rejection,
@@ -119,7 +120,7 @@ pub(super) enum Pass {
 impl Change<'_> {
     /// Returns the revision for a write. Raises the state's revision, unless a shared one is
     /// already taken.
-    pub(super) fn revise(&mut self) -> u64 {
+    pub(super) fn take_revision(&mut self) -> u64 {
         if self.shared != Shared::Taken {
             *self.revision += 1;
         }
@@ -168,11 +169,11 @@ impl Machine {
         );
         let command = self.assembled(command);
         // A numbered write is valid only in its term: after that, its node may have sent it again.
-        let may_apply = |number: WriteNumber| {
+        let is_of_current_term = |number: WriteNumber| {
             self.last_applied.is_some_and(|at| at.term == number.term)
                 || planted::has(Bug::LateWrites)
         };
-        if !command.number.is_none_or(may_apply) {
+        if !command.number.is_none_or(is_of_current_term) {
             return self.applied(Outcome::Rejected(Rejection::TooLate));
         }
         // Check the placement before the session, which must not store this refusal as the outcome.
@@ -194,8 +195,8 @@ impl Machine {
         let known = self.sessions.look_up(id, self.clock, self.session_bytes_limit());
         hash.session(id.session, &id.first_unacknowledged.to_le_bytes());
         match known {
-            Ok(Known::Applied(applied)) => applied,
-            Ok(Known::New) => {
+            Ok(SessionLookup::Applied(applied)) => applied,
+            Ok(SessionLookup::New) => {
                 // The session keeps the outcome, so the limit is lower.
                 let outcome =
                     self.execute(command.keyspace, command.operation, MAX_VALUE_BYTES, hash);
@@ -274,11 +275,11 @@ impl Machine {
         if self.is_in_group(id) {
             self.enter_group(id);
         }
-        self.change_as_it_is(id, answer_limit, hash)
+        self.change_without_group(id, answer_limit, hash)
     }
 
     /// Begins a change of a keyspace, without entering its [group](super::group).
-    pub(super) fn change_as_it_is<'a>(
+    pub(super) fn change_without_group<'a>(
         &'a mut self,
         id: u32,
         answer_limit: usize,

@@ -20,7 +20,7 @@ use crate::time::UnixMillis;
 
 /// The collected pieces are dropped if no further piece comes for this long. The deadline is
 /// replicated state.
-const PATIENCE_MS: i64 = 30_000;
+const PIECE_TIMEOUT_MS: i64 = 30_000;
 
 /// The pieces so far. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone)]
@@ -48,7 +48,7 @@ impl Assembly {
         let all = Arc::make_mut(&mut bytes);
         all.reserve_exact(expected.saturating_sub(all.len()));
         all.extend_from_slice(piece);
-        Some(Self { id, deadline: UnixMillis(clock.0.saturating_add(PATIENCE_MS)), bytes })
+        Some(Self { id, deadline: UnixMillis(clock.0.saturating_add(PIECE_TIMEOUT_MS)), bytes })
     }
 
     /// The whole command; `None` unless these are all of its pieces.

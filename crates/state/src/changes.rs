@@ -69,7 +69,7 @@ impl Dismantle for Arc<Departure> {
 
 /// The most changes that a query examines. Each change is compared with every range, so the limit
 /// is lower for the node's own watch of all databases, which has more ranges than a client may.
-fn most_looked(ranges: &[WatchedRange]) -> usize {
+fn max_examined(ranges: &[WatchedRange]) -> usize {
     (MAX_LOOKED.get() * MAX_WATCHED_RANGES).div_ceil(ranges.len().max(MAX_WATCHED_RANGES))
 }
 
@@ -92,7 +92,7 @@ fn page(
     let (mut changes, mut hashes, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
     let needs_values = ranges.iter().any(|range| !range.events_only);
     for (looked, (at, change)) in all.take_while(|(at, _)| *at <= end).enumerate() {
-        if MAX_LOOKED.reached_if(looked == most_looked(ranges))
+        if MAX_LOOKED.reached_if(looked == max_examined(ranges))
             || MAX_CHANGES.reached_if(bytes >= CHANGES_BYTES)
         {
             let position = if planted::has(Bug::SkippedChange) { at } else { position };

@@ -215,7 +215,7 @@ impl ValueType {
     }
 
     /// The type with this number, if a query of elements can name it. That includes packed hashes.
-    pub(super) fn of_look(number: u8) -> Option<Self> {
+    pub(super) fn of_queried(number: u8) -> Option<Self> {
         if number == Self::Hash as u8 { Some(Self::Hash) } else { Self::of_elements(number) }
     }
 

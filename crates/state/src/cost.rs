@@ -118,72 +118,72 @@ impl Estimate<'_> {
             Operation::Set { key, value, value_type, return_previous, .. } => {
                 self.returns(key, *return_previous);
                 let packed = if value_type.has_elements() { value.len() } else { 0 };
-                self.on_keys(operation, (packed / PACKED_BYTES).min(MAX_EDIT_ELEMENTS));
+                self.add_on_keys(operation, (packed / PACKED_BYTES).min(MAX_EDIT_ELEMENTS));
             }
             Operation::Delete { key, return_previous: returns, .. }
             | Operation::Touch { key, return_value: returns, .. } => {
                 self.returns(key, *returns);
-                self.on_keys(operation, 0);
+                self.add_on_keys(operation, 0);
             }
             Operation::Increment { .. }
             | Operation::ClaimFill { .. }
             | Operation::KeepFill { .. }
             | Operation::Lock { .. }
             | Operation::KeepLock { .. }
-            | Operation::Unlock { .. } => self.on_keys(operation, 0),
+            | Operation::Unlock { .. } => self.add_on_keys(operation, 0),
             Operation::EditHash { key, edit } => {
-                self.on_keys(operation, edit.fields());
+                self.add_on_keys(operation, edit.fields());
                 self.cost.steps += COPY_COST - 1 + edit.fields().saturating_sub(MAX_HASH_FIELDS);
                 // A new TTL may copy the field. Assume fields of the average size.
                 if let retimed @ 1.. = edit.retimed().count() {
                     let hash = (self.stored)(key);
-                    self.metered(retimed * (hash.counted / hash.elements.max(1)));
+                    self.add_metered(retimed * (hash.counted / hash.elements.max(1)));
                 }
             }
             Operation::Edit { key, edit, .. } => {
-                self.on_keys(operation, edit.count());
-                self.searches(key, edit.is_search());
+                self.add_on_keys(operation, edit.count());
+                self.add_search(key, edit.is_search());
             }
             Operation::Take { .. } => {
-                self.on_keys(operation, 0);
+                self.add_on_keys(operation, 0);
                 self.cost.returned_elements += operation.answer_limit();
             }
             Operation::Transfer { from, copies, .. } => {
-                self.on_keys(operation, 0);
+                self.add_on_keys(operation, 0);
                 let source = (self.stored)(from);
                 self.longest = self.longest.max(source.counted);
                 self.cost.growth += if *copies { self.longest } else { 0 };
                 self.work(source.value);
             }
             Operation::Overwrite { key, .. } | Operation::Patch { key, .. } => {
-                self.on_keys(operation, 0);
+                self.add_on_keys(operation, 0);
                 let (old, end) =
                     ((self.stored)(key).value, operation.longest().value.min(LARGEST_VALUE_BYTES));
                 self.longest = self.longest.max(old).max(end);
                 self.cost.growth += end.saturating_sub(old);
-                self.metered(self.longest);
+                self.add_metered(self.longest);
             }
             Operation::Batch(operations) => operations.iter().for_each(|part| self.add(part)),
             Operation::Txn(txn) => self.add_txn(txn),
             Operation::Relocate { from, .. } => {
-                self.beyond_keys(operation, COPY_COST);
+                self.add_beyond_keys(operation, COPY_COST);
                 self.cost.growth += (self.stored)(from).counted;
             }
             Operation::DeleteSlice { .. } | Operation::DeleteSliceOf { .. } => {
-                self.beyond_keys(operation, DELETE_SLICE);
+                self.add_beyond_keys(operation, DELETE_SLICE);
             }
             Operation::CreateKeyspace { .. }
             | Operation::SetKeyspace { .. }
             | Operation::SetLimits { .. }
             | Operation::SetShards { .. }
             | Operation::SetBudget(_)
-            | Operation::SetSurcharge { .. } => self.beyond_keys(operation, MAX_KEYSPACES),
-            Operation::Step(_) => self.beyond_keys(operation, 64),
+            | Operation::SetSurcharge { .. } => self.add_beyond_keys(operation, MAX_KEYSPACES),
+            Operation::Step(_) => self.add_beyond_keys(operation, 64),
             // Few enough steps that the writes of clients fit into the same entry.
-            Operation::Copy(_) => self.beyond_keys(operation, 256),
+            Operation::Copy(_) => self.add_beyond_keys(operation, 256),
             // Each fills an entry.
             Operation::Assemble { .. } | Operation::Evict { .. } => {
-                self.beyond_keys(operation, EVICTION_SLICE);
+                self.add_beyond_keys(operation, EVICTION_SLICE);
             }
             Operation::Stage { .. }
             | Operation::OpenSession { .. }
@@ -195,7 +195,7 @@ impl Estimate<'_> {
             | Operation::Piece { .. }
             | Operation::RaiseLevel(_)
             | Operation::Open
-            | Operation::RecordBoot { .. } => self.beyond_keys(operation, 1),
+            | Operation::RecordBoot { .. } => self.add_beyond_keys(operation, 1),
         }
     }
 
@@ -221,29 +221,29 @@ impl Estimate<'_> {
                 self.cost.steps += SEARCH_COST;
                 self.cost.returned_elements += query.answer_limit();
                 self.work(query.answer_limit().min(READ_WORK));
-                self.searches(key, part.is_search());
+                self.add_search(key, part.is_search());
             }
         }
-        self.request(part.payload_bytes(), 1);
+        self.add_base_cost(part.payload_bytes(), 1);
     }
 
     /// Adds an operation that changes only the keys that it names, and carries `elements` elements.
-    fn on_keys(&mut self, operation: &Operation, elements: usize) {
+    fn add_on_keys(&mut self, operation: &Operation, elements: usize) {
         let (payload, overhead) = (operation.payload_bytes(), elements * ELEMENT_BYTES);
-        self.request(payload, 1 + operation.elements_cost());
+        self.add_base_cost(payload, 1 + operation.elements_cost());
         self.longest = self.longest.max(payload);
         self.cost.memory += overhead.saturating_sub(ELEMENT_BYTES);
         self.cost.growth += Keyspace::counted(payload + overhead) as usize;
     }
 
     /// Adds an operation that may change more than the keys that it names.
-    fn beyond_keys(&mut self, operation: &Operation, steps: usize) {
-        self.request(operation.payload_bytes(), steps);
+    fn add_beyond_keys(&mut self, operation: &Operation, steps: usize) {
+        self.add_base_cost(operation.payload_bytes(), steps);
         self.work(usize::MAX);
     }
 
     /// Adds the base cost of any operation with `payload` bytes.
-    fn request(&mut self, payload: usize, steps: usize) {
+    fn add_base_cost(&mut self, payload: usize, steps: usize) {
         self.cost.steps += steps;
         self.cost.memory += 2 * payload + OPERATION_MEMORY;
         self.work(payload + OPERATION_WORK);
@@ -254,12 +254,12 @@ impl Estimate<'_> {
         if is_wanted {
             let bytes = (self.stored)(key).value.max(self.longest);
             self.cost.returned_values += bytes;
-            self.metered(bytes);
+            self.add_metered(bytes);
         }
     }
 
     /// Adds the cost of comparing all elements of the key, if the operation is a search.
-    fn searches(&mut self, key: &[u8], is_search: bool) {
+    fn add_search(&mut self, key: &[u8], is_search: bool) {
         if is_search {
             let elements = (self.stored)(key).elements;
             self.cost.compared += elements;
@@ -268,7 +268,7 @@ impl Estimate<'_> {
     }
 
     /// Adds stored bytes that apply copies or returns, and that the meter therefore counts.
-    fn metered(&mut self, bytes: usize) {
+    fn add_metered(&mut self, bytes: usize) {
         self.cost.steps += bytes / STEP_BYTES;
         self.work(bytes);
     }

@@ -120,7 +120,7 @@ impl Machine {
     /// The empty keyspace that stands for a database without writes. `None` except on shard 0.
     pub(super) fn unused_database(&self, id: u32) -> Option<&Keyspace> {
         let is_unused = self.offers_database(id) && !self.keyspaces.contains_key(&id);
-        (is_unused && self.check_first().is_ok()).then(|| &*EMPTY)
+        (is_unused && self.check_shard_zero().is_ok()).then(|| &*EMPTY)
     }
 
     /// The keyspace with which an unused database begins.
@@ -146,11 +146,11 @@ impl Machine {
         let is_placeholder = cap == PLACEHOLDER_CAP;
         let bytes = self.keyspaces.get(&database).map_or(0, Keyspace::bytes);
         let cap = if is_placeholder { cap.max(bytes) } else { cap };
-        self.check_share(id, cap)?;
+        self.check_new_cap(id, cap)?;
         if cap != 0 && cap < bytes {
             return Err(Rejection::CapBelowUsage { stored: bytes, cap, excess: bytes - cap });
         }
-        self.try_to_share(is_placeholder, cap, |machine| {
+        self.try_change_caps(is_placeholder, cap, |machine| {
             if let Some(mut adopted) = machine.keyspaces.remove(&database) {
                 if planted::has(Bug::EmptyAdoption) {
                     adopted = Keyspace::new(&adopted.name, cap, policy, machine.feature_level);
@@ -215,10 +215,10 @@ impl Machine {
 
     /// Updates `taken`. Removes each database whose name a created keyspace has just taken, and
     /// restarts as empty each database whose name has become free.
-    pub(super) fn follow_names(&mut self, hash: &mut EntryHash) {
+    pub(super) fn update_taken_names(&mut self, hash: &mut EntryHash) {
         let before = self.databases.taken;
         self.find_taken_names();
-        if self.feature_level < DATABASES_LEVEL || !self.open || self.check_first().is_err() {
+        if self.feature_level < DATABASES_LEVEL || !self.open || self.check_shard_zero().is_err() {
             return;
         }
         let changed = before ^ self.databases.taken;
@@ -265,7 +265,7 @@ impl Machine {
                 && !(one.dropped || one.is_divided())
         };
         let is_wrong = self.has_databases()
-            && (self.check_first().is_err() || !self.used_databases().all(is_valid));
+            && (self.check_shard_zero().is_err() || !self.used_databases().all(is_valid));
         is_wrong.then_some("a numbered database is in the wrong place, or has its own settings")
     }
 }

@@ -73,10 +73,7 @@ pub(super) struct Element {
 /// The header of an element's allocation.
 enum Head {
     /// The bytes follow.
-    Inline {
-        hash: u64,
-        score: StoredScore,
-    },
+    Inline { hash: u64, score: StoredScore },
     /// A large field of a hash, whose bytes have an allocation of their own.
     Large(Box<LargeField>),
 }

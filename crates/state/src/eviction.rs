@@ -44,7 +44,7 @@ const FIELDS_IN_STEP: usize = 8;
 /// Keyspaces without their own cap share at least this fraction of the total (1/16).
 const SHARED_PART: u64 = 16;
 /// Stream metadata, such as pending entries, may exceed a cap by this fraction (1/32).
-const MARKS_PART: u64 = 32;
+const STREAM_METADATA_PART: u64 = 32;
 
 impl Change<'_> {
     pub(super) fn expire(&mut self, record: &Record) {
@@ -98,7 +98,7 @@ impl Change<'_> {
         spared: Option<&Record>,
     ) -> Result<(), Rejection> {
         let Some(cap) = self.keyspace.effective_cap.filter(|_| growth > 0) else { return Ok(()) };
-        let (needed, most) = (before + growth, self.most_of_one(cap));
+        let (needed, most) = (before + growth, self.max_collection_bytes(cap));
         if needed > most {
             return Err(Rejection::NoRoom { needed, cap: most });
         }
@@ -112,7 +112,8 @@ impl Change<'_> {
     /// Whether `make_room_to_grow` would succeed without removing a key.
     pub(super) fn has_room_to_grow(&self, growth: u64, before: u64) -> bool {
         self.keyspace.effective_cap.is_none_or(|cap| {
-            before + growth <= self.most_of_one(cap) && self.keyspace.bytes() + growth <= cap
+            before + growth <= self.max_collection_bytes(cap)
+                && self.keyspace.bytes() + growth <= cap
         })
     }
 
@@ -123,7 +124,7 @@ impl Change<'_> {
 
     /// The most bytes of one collection. If the policy evicts, that is half of the cap: otherwise a
     /// collection that nobody empties would evict all other keys first.
-    fn most_of_one(&self, cap: u64) -> u64 {
+    fn max_collection_bytes(&self, cap: u64) -> u64 {
         let cap = self.shared_cap(cap).cap;
         if self.keyspace.policy == Policy::NoEviction { cap } else { cap / 2 }
     }
@@ -173,7 +174,7 @@ impl Change<'_> {
         }
         let SharedCap { cap: whole, pinned } = self.shared_cap(cap);
         if self.shrink(bound, |record| record.version() == version, 2 * branch.len())
-            || empties && pinned + self.keyspace.bytes() <= whole + whole / MARKS_PART
+            || empties && pinned + self.keyspace.bytes() <= whole + whole / STREAM_METADATA_PART
         {
             return Ok(());
         }
@@ -265,7 +266,7 @@ impl Machine {
         let has_small_ticks = self.feature_level >= 3;
         let mut steps = if idle && !has_small_ticks { TICK_REMOVALS } else { ENTRY_REMOVALS };
         while steps > 0
-            && let Some(session) = self.sessions.age(self.clock)
+            && let Some(session) = self.sessions.expire_next_session(self.clock)
         {
             hash.session(session, b"aged");
             steps -= 1;

@@ -76,7 +76,7 @@ pub(super) struct Fill {
 }
 
 impl Demand {
-    fn is_open(&self) -> bool {
+    fn is_unmet(&self) -> bool {
         self.bytes > 0 && self.removals > 0
     }
 
@@ -131,7 +131,7 @@ impl Machine {
     }
 
     /// The sum of `bytes` over all members except `id`.
-    fn bytes_beside(&self, id: u32, bytes: impl Fn(&Keyspace) -> u64) -> u64 {
+    fn bytes_of_others(&self, id: u32, bytes: impl Fn(&Keyspace) -> u64) -> u64 {
         self.members().filter(|(other, _)| **other != id).map(|(_, other)| bytes(other)).sum()
     }
 
@@ -139,8 +139,11 @@ impl Machine {
     /// From [`METERED_LEVEL`] on, also returns the group's cap.
     pub(super) fn caps_for_writes(&self, id: u32) -> (Option<u64>, Option<SharedCap>) {
         let Some(cap) = self.group_cap() else { return (None, None) };
-        let pinned = self
-            .bytes_beside(id, |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() });
+        let pinned =
+            self.bytes_of_others(
+                id,
+                |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() },
+            );
         let shared = (self.feature_level >= METERED_LEVEL).then_some(SharedCap { cap, pinned });
         (Some(cap.saturating_sub(pinned)), shared)
     }
@@ -148,7 +151,7 @@ impl Machine {
     /// The most bytes that a member can have without an eviction. At least 1, because clients take
     /// 0 for no cap.
     pub(super) fn cap_without_eviction(&self, id: u32) -> Option<u64> {
-        Some(self.group_cap()?.saturating_sub(self.bytes_beside(id, Keyspace::bytes)).max(1))
+        Some(self.group_cap()?.saturating_sub(self.bytes_of_others(id, Keyspace::bytes)).max(1))
     }
 
     /// Whether the reads of a keyspace should produce access hints because of its group.
@@ -232,14 +235,14 @@ impl Machine {
         spared: impl Fn(&Record) -> bool + Copy,
         hash: &mut EntryHash,
     ) {
-        while demand.is_open()
+        while demand.is_unmet()
             && let Some((id, expired)) = self.first_expired()
-            && let Ok(mut change) = self.change_as_it_is(id, 0, hash)
+            && let Ok(mut change) = self.change_without_group(id, 0, hash)
         {
             demand.count(change.keyspace.bytes_of(&expired));
             change.expire(&expired);
         }
-        if !demand.is_open() {
+        if !demand.is_unmet() {
             return;
         }
         match self.keyspaces.get(&0).map(|default| default.policy) {
@@ -259,7 +262,7 @@ impl Machine {
 
     /// Evicts a key from a member, and returns the freed bytes.
     fn evict_member(&mut self, id: u32, victim: &Record, hash: &mut EntryHash) -> u64 {
-        let Ok(mut change) = self.change_as_it_is(id, 0, hash) else { return 0 };
+        let Ok(mut change) = self.change_without_group(id, 0, hash) else { return 0 };
         let bytes = change.keyspace.bytes_of(victim);
         change.evict(victim);
         bytes
@@ -272,7 +275,7 @@ impl Machine {
         spared: impl Fn(&Record) -> bool + Copy,
         hash: &mut EntryHash,
     ) {
-        while demand.is_open() {
+        while demand.is_unmet() {
             // Each key counts at least `ENTRY_OVERHEAD_BYTES`, so this many bytes give no member
             // more victims than the remaining removals.
             let most = (demand.removals as u64).saturating_mul(ENTRY_OVERHEAD_BYTES);
@@ -305,7 +308,7 @@ impl Machine {
             |(id, one): (u32, &Keyspace)| Candidate { id, keys: one.evictable(), spared: 0 };
         let mut candidates: Vec<_> = self.served_members().map(candidate).collect();
         let (mut step, mut passed) = (0_u64, 0);
-        while demand.is_open() {
+        while demand.is_unmet() {
             step += 1;
             if step.is_multiple_of(STEPS_PER_REMOVAL) {
                 demand.count(0);

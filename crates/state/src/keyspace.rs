@@ -153,7 +153,7 @@ impl Keyspace {
     }
 
     /// An empty keyspace with the same settings, which can `take_over` keys of this one.
-    pub(super) fn beside(&self) -> Self {
+    pub(super) fn empty_like(&self) -> Self {
         let Self { name, cap, policy, effective_cap, .. } = self;
         let next = if self.is_divided() { MAX_ORDER } else { self.whole.next };
         Self {

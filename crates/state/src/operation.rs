@@ -679,7 +679,7 @@ impl Operation {
     }
 
     /// Adds the operation's worst case to the forecast, which decides whether a transaction must be
-    /// able to roll back. `is_open` means that the effect cannot be predicted.
+    /// able to roll back. `is_unbounded` means that the effect cannot be predicted.
     pub(super) fn forecast<'a>(
         &'a self,
         forecast: &mut Forecast<'a>,
@@ -688,8 +688,8 @@ impl Operation {
     ) {
         ask!(self, row =>
             keys: row.forecast(forecast, found, size),
-            groups: forecast.is_open = true,
-            alone: forecast.is_open = true,
+            groups: forecast.is_unbounded = true,
+            alone: forecast.is_unbounded = true,
         )
     }
 

@@ -57,10 +57,10 @@ pub struct OptimisticTxn {
     /// key whatever it had.
     read_set: BTreeMap<Bytes, Option<Test>>,
     /// The keys that have `None` in `read_set`, in the order of their first writes.
-    replaced: Vec<Bytes>,
+    blind_writes: Vec<Bytes>,
     /// The conditions on hash fields that held in the snapshot. They replace a test of the whole
     /// key.
-    tested: Vec<Compare>,
+    field_conditions: Vec<Compare>,
     /// The writes, in order.
     write_set: Vec<TxnOperation>,
     /// The bytes of keys and values in `write_set`, and the zeros with which it pads strings.
@@ -89,7 +89,7 @@ const MANY_WRITES: usize = 1024;
 /// From this many written bytes on, a transaction is large, too.
 const MANY_BYTES: usize = 1024 * 1024;
 /// From this length on, a string is overwritten in place, and its copies are counted.
-const LARGE_BYTES: usize = 4 * 1024;
+const LARGE_STRING_BYTES: usize = 4 * 1024;
 /// If apply would copy this many bytes of large strings, their writes are merged.
 const MANY_COPIED_BYTES: usize = 8 * 1024 * 1024;
 /// From this [cost](OptimisticTxn::replay_cost) on, a replay takes some milliseconds, and
@@ -109,8 +109,8 @@ impl OptimisticTxn {
             is_taken: BTreeSet::new(),
             whole: None,
             read_set: BTreeMap::new(),
-            replaced: Vec::new(),
-            tested: Vec::new(),
+            blind_writes: Vec::new(),
+            field_conditions: Vec::new(),
             write_set: Vec::new(),
             written_bytes: 0,
             copied: BTreeMap::new(),
@@ -211,41 +211,42 @@ impl OptimisticTxn {
             _ => 0,
         };
         // An overwrite past the end pads the string with zeros.
-        let zeros = match &operation {
+        let padding_bytes = match &operation {
             Operation::Overwrite { at, .. } => (*at as usize).saturating_sub(length),
             _ => 0,
         };
-        let written_bytes = self.written_bytes + operation.payload_bytes() + zeros;
-        let (most, most_bytes) = self.most_writes();
+        let written_bytes = self.written_bytes + operation.payload_bytes() + padding_bytes;
+        let (most, most_bytes) = self.write_limits();
         if self.write_set.len() == most || written_bytes > most_bytes {
             let (count, bytes) = (most as u64, most_bytes as u64);
             return Err(Rejection::WriteTooLarge { count, bytes }.into());
         }
-        let ignores_before = ignores_before(&operation);
+        let is_blind_write = is_blind_write(&operation);
         for key in operation.keys() {
-            if !ignores_before {
+            if !is_blind_write {
                 self.add_to_read_set(key);
             } else if let Entry::Vacant(unknown) = self.read_set.entry(key.clone()) {
                 unknown.insert(None);
-                self.replaced.push(key.clone());
+                self.blind_writes.push(key.clone());
             }
         }
         // A replay would search these lists again, so their bytes add to its cost.
-        let searched = operation.keys().filter(|_| operation.is_search());
-        let searched = searched.filter_map(|key| self.view.keyspace.get(key)?.summary());
-        let searched: usize = searched.map(|list| list.counted as usize).sum();
+        let searched_bytes = operation.keys().filter(|_| operation.is_search());
+        let searched_bytes =
+            searched_bytes.filter_map(|key| self.view.keyspace.get(key)?.summary());
+        let searched_bytes: usize = searched_bytes.map(|list| list.counted as usize).sum();
         let (outcome, has_changed) = self.view.operate(&operation);
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         // A write without effect is not logged. A blind write always is: its key is not compared,
         // so the write may have an effect in apply.
-        if has_changed || ignores_before {
-            if let Some(key) = operation.key().filter(|_| length >= LARGE_BYTES) {
+        if has_changed || is_blind_write {
+            if let Some(key) = operation.key().filter(|_| length >= LARGE_STRING_BYTES) {
                 let copied = self.copied.entry(key.clone()).or_default();
                 self.kept_copies_bytes += if *copied == 0 { length } else { 0 };
                 *copied += length;
             }
-            let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched;
+            let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched_bytes;
             self.replay_cost = self.replay_cost.saturating_add(cost);
             self.written_bytes = written_bytes;
             let write = TxnOperation::Write(without_checks(operation));
@@ -256,7 +257,7 @@ impl OptimisticTxn {
     }
 
     /// The most writes, and the most bytes of them. Large transactions need feature level 3.
-    fn most_writes(&self) -> (usize, usize) {
+    fn write_limits(&self) -> (usize, usize) {
         match self.view.feature_level {
             ..3 => (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES),
             3.. => (self.view.value_limit.txn_writes(), self.view.value_limit.txn_bytes()),
@@ -287,7 +288,8 @@ impl OptimisticTxn {
         let is_costly = self.replay_cost >= MAX_REPLAY_COST && self.copied.is_empty();
         let is_saved = is_costly || self.has_replayed || self.whole.is_some();
         let saved = is_saved.then(|| Box::new((self.view.clone(), self.whole.clone())));
-        let (taken, replaced, writes) = (self.taken.len(), self.replaced.len(), self.writes());
+        let (taken, blind_writes, writes) =
+            (self.taken.len(), self.blind_writes.len(), self.writes());
         let before = (self.written_bytes, self.digest);
         let done = run(self);
         if done.is_ok() {
@@ -295,7 +297,7 @@ impl OptimisticTxn {
         }
         (self.written_bytes, self.digest) = before;
         // The blind writes are undone. A later read must load and compare these keys.
-        self.replaced.drain(replaced..).for_each(|key| drop(self.read_set.remove(&key)));
+        self.blind_writes.drain(blind_writes..).for_each(|key| drop(self.read_set.remove(&key)));
         let has_written = self.writes() > writes;
         self.write_set.truncate(writes);
         if let Some(saved) = saved {
@@ -322,7 +324,7 @@ impl OptimisticTxn {
         match compare.test {
             // If the key was used before, its state is in the read set, or was written blindly.
             Test::Fields(_) if self.read_set.contains_key(&compare.key) => {}
-            Test::Fields(_) => self.tested.extend(holds.then(|| compare.clone())),
+            Test::Fields(_) => self.field_conditions.extend(holds.then(|| compare.clone())),
             _ => self.add_to_read_set(&compare.key),
         }
         holds
@@ -340,7 +342,7 @@ impl OptimisticTxn {
     pub fn read(&self) -> impl Iterator<Item = Compare> {
         let found = self.read_set.iter().filter_map(|(key, test)| Some((key, test.as_ref()?)));
         let found = found.map(|(key, test)| Compare { key: key.clone(), test: test.clone() });
-        found.chain(self.tested.iter().cloned())
+        found.chain(self.field_conditions.iter().cloned())
     }
 
     /// The number of writes so far.
@@ -392,7 +394,7 @@ impl OptimisticTxn {
         // The evictions before a large write may displace the history that a hashed read set needs.
         match self.view.feature_level >= METERED_LEVEL && self.written_bytes >= MANY_BYTES {
             true => self.into_retried_txn(),
-            false => self.finish(false),
+            false => self.build_txn(false),
         }
     }
 
@@ -402,14 +404,14 @@ impl OptimisticTxn {
     pub fn into_retried_txn(self) -> Option<Txn> {
         let read = || self.read_set.iter().filter(|(_, test)| test.is_some());
         let is_exact = self.view.value_limit.allows_large()
-            && read().count() + self.tested.len() <= MAX_TXN_OPERATIONS
+            && read().count() + self.field_conditions.len() <= MAX_TXN_OPERATIONS
             && read().map(|(key, _)| key.len()).sum::<usize>() <= MANY_BYTES;
-        self.finish(is_exact)
+        self.build_txn(is_exact)
     }
 
     /// Builds the transaction. `is_exact` asks for a compare for each key that was read; a small
     /// transaction always gets these.
-    fn finish(mut self, is_exact: bool) -> Option<Txn> {
+    fn build_txn(mut self, is_exact: bool) -> Option<Txn> {
         self.merge_writes();
         if self.write_set.is_empty() {
             return None;
@@ -426,7 +428,7 @@ impl OptimisticTxn {
         let is_exact = is_exact || is_small;
         let read = self.read_set.iter().filter(|(_, test)| test.is_some() && !is_exact);
         let keys = read.map(|(key, _)| hash_of_key(self.view.id, key)).collect();
-        let compares = if is_exact { self.read().collect() } else { self.tested };
+        let compares = if is_exact { self.read().collect() } else { self.field_conditions };
         let (from, until) = self.deadlines;
         let hashed_reads = Some(HashedReadSet { since: self.before.revision, from, until, keys });
         Some(Txn { compares, then: self.write_set, hashed_reads, ..Txn::default() })
@@ -460,7 +462,7 @@ impl OptimisticTxn {
 }
 
 /// Whether the operation is a blind write: it has the same outcome whatever the key had before.
-fn ignores_before(operation: &Operation) -> bool {
+fn is_blind_write(operation: &Operation) -> bool {
     let Operation::Set { condition, ttl, return_previous, .. } = operation else { return false };
     *condition == Condition::None && *ttl != Ttl::Keep && !return_previous
 }
@@ -510,7 +512,7 @@ impl View {
         let Operation::Overwrite { key, at, part } = operation else { return None };
         let found = self.keyspace.get(key).filter(|found| found.value_type() == ValueType::String);
         let length = found?.value().len();
-        if length < LARGE_BYTES || length as u64 > self.value_limit.allowance() {
+        if length < LARGE_STRING_BYTES || length as u64 > self.value_limit.allowance() {
             return None;
         }
         let at = *at as usize;

@@ -38,12 +38,12 @@ use crate::{
 };
 
 /// The number of buckets.
-const SHARDS: u64 = 64;
+const BUCKETS: u64 = 64;
 /// The number of closed sessions that are remembered, so that no late message reopens one.
 pub(super) const MAX_CLOSED: usize = 4096;
 /// The deadline moves only if it changes by more than this fraction of the idle time (1/16). So
 /// most writes leave the index of deadlines alone.
-const COARSE: i64 = 16;
+const DEADLINE_SLACK_DIVISOR: i64 = 16;
 /// Counted bytes of a session and of an outcome, besides the outcome's own bytes: their places in
 /// the maps and the allocator's rounding. With glibc's malloc, a session with one outcome of 12
 /// bytes takes 489 bytes, and each of 256 such outcomes takes 98. This is replicated state.
@@ -66,7 +66,7 @@ pub(super) struct Session {
 #[derive(Debug, Clone)]
 pub(super) struct Sessions {
     /// The sessions by id, in buckets.
-    shards: Vec<Arc<BTreeMap<u64, Arc<Session>>>>,
+    buckets: Vec<Arc<BTreeMap<u64, Arc<Session>>>>,
     /// The deadline and the id of each session.
     due: Arc<BTreeSet<(UnixMillis, u64)>>,
     bytes: u64,
@@ -79,13 +79,13 @@ pub(super) struct Sessions {
 
 impl Default for Sessions {
     fn default() -> Self {
-        let (shards, (due, closed)) = (vec![Arc::default(); SHARDS as usize], Default::default());
-        Self { shards, due, bytes: 0, follows: false, closed }
+        let (buckets, (due, closed)) = (vec![Arc::default(); BUCKETS as usize], Default::default());
+        Self { buckets, due, bytes: 0, follows: false, closed }
     }
 }
 
 /// Whether a command was applied before.
-pub(super) enum Known {
+pub(super) enum SessionLookup {
     Applied(Applied),
     New,
 }
@@ -102,9 +102,9 @@ impl Sessions {
     /// All sessions, by ascending id.
     pub(super) fn all(&self) -> Vec<(u64, Arc<Session>)> {
         let mut all: Vec<_> = self
-            .shards
+            .buckets
             .iter()
-            .flat_map(|shard| shard.iter())
+            .flat_map(|bucket| bucket.iter())
             .map(|(id, one)| (*id, one.clone()))
             .collect();
         all.sort_unstable_by_key(|(id, _)| *id);
@@ -145,12 +145,12 @@ impl Sessions {
 
     /// Inserts a session. Returns `false` if the id is taken.
     pub(super) fn put(&mut self, id: u64, session: Session) -> bool {
-        let shard = self.shard(id);
-        if shard.contains_key(&id) {
+        let bucket = self.bucket(id);
+        if bucket.contains_key(&id) {
             return false;
         }
         let (deadline, bytes) = (session.deadline, bytes_of(&session));
-        shard.insert(id, Arc::new(session));
+        bucket.insert(id, Arc::new(session));
         self.bytes += bytes;
         Arc::make_mut(&mut self.due).insert((deadline, id));
         true
@@ -159,7 +159,7 @@ impl Sessions {
     /// Adds an outcome from a snapshot. Returns `false` if the session does not exist or the
     /// outcome is out of order.
     pub(super) fn put_outcome(&mut self, id: u64, sequence: u64, outcome: &[u8]) -> bool {
-        let Some(session) = self.shard(id).get_mut(&id) else { return false };
+        let Some(session) = self.bucket(id).get_mut(&id) else { return false };
         let session = Arc::make_mut(session);
         let follows = sequence >= session.floor
             && session.outcomes.last_key_value().is_none_or(|(last, _)| *last < sequence);
@@ -172,9 +172,9 @@ impl Sessions {
 
     /// The most outcomes that any session has.
     pub(super) fn outcomes_of_largest(&self) -> usize {
-        self.shards
+        self.buckets
             .iter()
-            .flat_map(|shard| shard.values())
+            .flat_map(|bucket| bucket.values())
             .map(|one| one.outcomes.len())
             .max()
             .unwrap_or(0)
@@ -182,7 +182,7 @@ impl Sessions {
 
     /// Removes a session. Returns whether it existed.
     pub(super) fn close(&mut self, id: u64) -> bool {
-        let Some(session) = self.shard(id).remove(&id) else { return false };
+        let Some(session) = self.bucket(id).remove(&id) else { return false };
         self.bytes -= bytes_of(&session);
         Arc::make_mut(&mut self.due).remove(&(session.deadline, id));
         true
@@ -194,7 +194,7 @@ impl Sessions {
     }
 
     /// Removes the session that expired first, if any, and returns its id.
-    pub(super) fn age(&mut self, clock: UnixMillis) -> Option<u64> {
+    pub(super) fn expire_next_session(&mut self, clock: UnixMillis) -> Option<u64> {
         let (deadline, id) = *self.due.first()?;
         (!self.follows && deadline <= clock && self.close(id)).then_some(id)
     }
@@ -206,11 +206,11 @@ impl Sessions {
         id: SessionId,
         clock: UnixMillis,
         limit: u64,
-    ) -> Result<Known, Rejection> {
+    ) -> Result<SessionLookup, Rejection> {
         let SessionId { session: number, sequence, first_unacknowledged } = id;
-        let (full, follows) = (self.bytes, self.follows);
+        let (bytes_before, follows) = (self.bytes, self.follows);
         let session =
-            self.shard(number).get_mut(&number).filter(|one| follows || one.deadline > clock);
+            self.bucket(number).get_mut(&number).filter(|one| follows || one.deadline > clock);
         let Some(session) = session else { return Err(Rejection::SessionExpired) };
         let session = Arc::make_mut(session);
         let forgotten = session.acknowledge(first_unacknowledged);
@@ -219,21 +219,21 @@ impl Sessions {
         } else if let Some(outcome) = session.outcomes.get(&sequence) {
             let applied = codec::decode_applied(Bytes::copy_from_slice(outcome))
                 .expect("kept outcomes were encoded by this module");
-            Ok(Known::Applied(applied))
+            Ok(SessionLookup::Applied(applied))
         } else if session.outcomes.len() >= MAX_SESSION_OUTCOMES {
             Err(Rejection::TooMany {
                 what: Bounded::SessionOutcomes,
                 limit: MAX_SESSION_OUTCOMES as u64,
             })
-        } else if full - forgotten >= limit {
+        } else if bytes_before - forgotten >= limit {
             Err(Rejection::TooMany { what: Bounded::SessionBytes, limit })
         } else {
-            Ok(Known::New)
+            Ok(SessionLookup::New)
         };
         let idle = i64::try_from(session.idle_ms).unwrap_or(i64::MAX);
         let deadline = UnixMillis(clock.0.saturating_add(idle));
         let before = session.deadline;
-        let moves = deadline.0 - before.0 > idle / COARSE;
+        let moves = deadline.0 - before.0 > idle / DEADLINE_SLACK_DIVISOR;
         if moves {
             session.deadline = deadline;
         }
@@ -250,12 +250,12 @@ impl Sessions {
     pub(super) fn keep(&mut self, id: SessionId, outcome: &[u8]) {
         self.bytes += counted(outcome);
         let session =
-            self.shard(id.session).get_mut(&id.session).expect("the session was looked up before");
+            self.bucket(id.session).get_mut(&id.session).expect("the session was looked up before");
         Arc::make_mut(session).outcomes.insert(id.sequence, outcome.into());
     }
 
-    fn shard(&mut self, id: u64) -> &mut BTreeMap<u64, Arc<Session>> {
-        Arc::make_mut(&mut self.shards[(id % SHARDS) as usize])
+    fn bucket(&mut self, id: u64) -> &mut BTreeMap<u64, Arc<Session>> {
+        Arc::make_mut(&mut self.buckets[(id % BUCKETS) as usize])
     }
 
     /// The first broken invariant.
@@ -292,7 +292,7 @@ impl Sessions {
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&Session> {
-        self.shards[(id % SHARDS) as usize].get(&id).map(|session| &**session)
+        self.buckets[(id % BUCKETS) as usize].get(&id).map(|session| &**session)
     }
 
     /// Opens a session of shard 0, unless it is here already.
@@ -323,7 +323,7 @@ impl Sessions {
     /// On shard 0, extends a live session that another shard uses: it lasts at least `left_ms` from
     /// now, but at most its idle time.
     pub(super) fn prolong(&mut self, id: u64, left_ms: u64, clock: UnixMillis) {
-        let Some(session) = self.shard(id).get_mut(&id) else { return };
+        let Some(session) = self.bucket(id).get_mut(&id) else { return };
         let before = session.deadline;
         let deadline = UnixMillis(clock.0.saturating_add_unsigned(left_ms.min(session.idle_ms)));
         if clock < before && before < deadline {
@@ -340,7 +340,7 @@ impl Sessions {
         if let Err(Rejection::TooMany { .. }) = self.adopt(id, idle_ms, clock, u64::MAX) {
             self.forget(id);
         }
-        if let Some(session) = self.shard(id).get_mut(&id) {
+        if let Some(session) = self.bucket(id).get_mut(&id) {
             let forgotten = Arc::make_mut(session).acknowledge(floor);
             self.bytes -= forgotten;
         }
@@ -352,7 +352,7 @@ impl Sessions {
         let is_new = |one: &&mut Arc<Session>| {
             sequence >= one.floor && !one.outcomes.contains_key(&sequence)
         };
-        let Some(session) = self.shard(id).get_mut(&id).filter(is_new) else { return };
+        let Some(session) = self.bucket(id).get_mut(&id).filter(is_new) else { return };
         let session = Arc::make_mut(session);
         session.outcomes.insert(sequence, outcome.into());
         let surplus = session.outcomes.len().saturating_sub(MAX_SESSION_OUTCOMES);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::{error::Rejection, time::UnixMillis};
 
 /// How long staged operations wait for their next entry. All nodes must use the same value.
-const PATIENCE_MS: i64 = 10_000;
+const TIMEOUT_MS: i64 = 10_000;
 /// Counted bytes of an operation besides its own.
 const OPERATION_BYTES: u64 = 64;
 
@@ -52,7 +52,7 @@ impl Staged {
         if needed > limit {
             return Err(Rejection::NoRoom { needed, cap: limit });
         }
-        let deadline = UnixMillis(clock.0.saturating_add(PATIENCE_MS));
+        let deadline = UnixMillis(clock.0.saturating_add(TIMEOUT_MS));
         self.restore(id, deadline, operations);
         Ok(())
     }

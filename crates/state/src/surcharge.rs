@@ -13,7 +13,7 @@ use super::{
 pub(super) const SURCHARGE_LEVEL: u32 = 5;
 /// A surcharge takes at most the cap divided by this, because the allocator rounds up by at most a
 /// quarter.
-const MAX_PART: u64 = 4;
+const SURCHARGE_DIVISOR: u64 = 4;
 
 /// The allocator's rounding in a keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct KeyspaceRounding {
 impl Keyspace {
     /// The part of `cap` that remains for keys once the surcharge is subtracted.
     pub(super) fn after_surcharge(&self, cap: u64) -> u64 {
-        cap - self.surcharge.min(cap / MAX_PART)
+        cap - self.surcharge.min(cap / SURCHARGE_DIVISOR)
     }
 }
 
@@ -48,7 +48,7 @@ impl Machine {
             let can_pay =
                 self.feature_level >= SURCHARGE_LEVEL && keyspace.standing == Standing::Served;
             let cap = share(keyspace.cap).filter(|_| can_pay).unwrap_or(0);
-            let (surcharge, max_surcharge) = (keyspace.surcharge, cap / MAX_PART);
+            let (surcharge, max_surcharge) = (keyspace.surcharge, cap / SURCHARGE_DIVISOR);
             KeyspaceRounding { keyspace: id, bytes, surcharge, max_surcharge }
         };
         self.cap_holders().map(rounding).collect()

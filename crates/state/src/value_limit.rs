@@ -20,9 +20,9 @@ pub const LARGEST_ELEMENT_BYTES: usize = LARGEST_VALUE_BYTES + MAX_KEY_BYTES;
 
 const MIB: usize = 1024 * 1024;
 /// The value limit is a node's memory limit divided by this.
-const MEMORY_PART: u64 = 64;
+const MEMORY_DIVISOR: u64 = 64;
 /// The bytes that a write may have in addition to two values of the largest size.
-const BESIDES_BYTES: usize = 64 * 1024;
+const WRITE_MARGIN_BYTES: usize = 64 * 1024;
 /// The bytes of the value limit that allow a transaction one write, and the most writes at any
 /// limit.
 const WRITES: (usize, usize) = (40, 400_000);
@@ -52,7 +52,7 @@ impl ValueLimit {
 
     /// The value limit for a node with a memory limit of `bytes`. 0 means no memory limit.
     pub fn of_memory(bytes: u64) -> Self {
-        if bytes == 0 { Self::MOST } else { Self::new(bytes / MEMORY_PART) }
+        if bytes == 0 { Self::MOST } else { Self::new(bytes / MEMORY_DIVISOR) }
     }
 
     /// The most bytes of a value.
@@ -67,7 +67,7 @@ impl ValueLimit {
 
     /// The most bytes of keys and values in one write.
     pub const fn write_bytes(self) -> usize {
-        let bytes = 2 * self.0 + BESIDES_BYTES;
+        let bytes = 2 * self.0 + WRITE_MARGIN_BYTES;
         if self.0 > MAX_VALUE_BYTES && bytes > MAX_BATCH_BYTES { bytes } else { MAX_BATCH_BYTES }
     }
 
@@ -121,11 +121,11 @@ impl ValueLimit {
 
     /// The error for something that has too many bytes.
     pub fn exceeded_by(self, what: &str, bytes: usize) -> Error {
-        let memory = (bytes.min(LARGEST_VALUE_BYTES) as u64 * MEMORY_PART).div_ceil(MIB as u64);
+        let memory = (bytes.min(LARGEST_VALUE_BYTES) as u64 * MEMORY_DIVISOR).div_ceil(MIB as u64);
         let remedy = match self {
             Self::MOST => String::new(),
             // A request is a little longer than its value.
-            _ if bytes > LARGEST_VALUE_BYTES + BESIDES_BYTES => String::new(),
+            _ if bytes > LARGEST_VALUE_BYTES + WRITE_MARGIN_BYTES => String::new(),
             Self::LEAST => format!(
                 ", or finish the upgrade to feature level {LARGE_VALUES_LEVEL} on nodes with a \
                  memory limit of at least {memory}Mi"

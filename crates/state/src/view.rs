@@ -59,7 +59,7 @@ impl View {
     /// The same view without its keys.
     pub(super) fn without_keys(&self) -> Self {
         let claims = self.claims.clone();
-        Self { keyspace: self.keyspace.beside(), claims, ..*self }
+        Self { keyspace: self.keyspace.empty_like(), claims, ..*self }
     }
 
     /// The partitions in the view; `None` unless the keyspace is spread.

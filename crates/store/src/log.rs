@@ -408,7 +408,7 @@ impl Log {
         let Shared { space, spares, .. } = &*self.inner.shared;
         if !space.is_ample_after(bytes) {
             // Spare files only save time. They must go before the snapshot needs their space.
-            spares.set_cramped(true);
+            spares.set_disk_low(true);
         }
         space.fits(bytes)
     }
@@ -595,7 +595,7 @@ fn keep_mark(shared: &Shared, stop: &Stop) {
         shared.queue.nudge();
         let _piece = shared.work.begin();
         shared.space.check();
-        shared.spares.set_cramped(!shared.space.is_ample());
+        shared.spares.set_disk_low(!shared.space.is_ample());
         if let Err(error) = shared.marker.write_pending() {
             tracing::error!(%error, "the log's mark cannot be written; the node must stop");
             let failure = Failure::new(&error);

@@ -71,13 +71,13 @@ impl SteadyFile {
 }
 
 #[cfg(target_os = "linux")]
-fn forget(file: &File) {
+fn drop_page_cache(file: &File) {
     // It is only advice.
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
 #[cfg(not(target_os = "linux"))]
-fn forget(_: &File) {}
+fn drop_page_cache(_: &File) {}
 
 impl Write for SteadyFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -87,7 +87,7 @@ impl Write for SteadyFile {
             (self.sync)(&self.file)?;
             self.unsynced = 0;
             if !self.is_cached {
-                forget(&self.file);
+                drop_page_cache(&self.file);
             }
             if begun.elapsed() > SLOW {
                 self.part_bytes *= 2;

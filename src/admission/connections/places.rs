@@ -22,11 +22,11 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{Connection, Connections, Open, PAUSE, isolation::INTERVAL};
+use super::{Connection, Connections, LOOK_INTERVAL, Open, isolation::INTERVAL};
 use crate::memory::Level;
 
 /// How long a new connection may be silent before it counts as an idle one.
-pub(super) const NEW: Duration = Duration::from_secs(5);
+pub(super) const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// The most surplus connections of a port.
 const MAX_SURPLUS: usize = 64;
 const AT_LIMIT: &str = "the port is at its limit of connections, and this one is the least active";
@@ -64,7 +64,7 @@ enum Loss {
 /// A cache of the connections that give way next. Ranking all connections takes long, so each
 /// ranking chooses several.
 #[derive(Default)]
-pub(super) struct Chosen {
+pub(super) struct Candidates {
     /// The candidates, the next one last. Each has its activity number at the time of the choice,
     /// and is skipped if it has been active since.
     connections: Vec<(u64, Arc<Connection>)>,
@@ -72,7 +72,7 @@ pub(super) struct Chosen {
     at: Option<Instant>,
 }
 
-impl Chosen {
+impl Candidates {
     /// The next connection that gives way. Those of the address with the most connections come
     /// first, then those with the least `Loss`, then the least active. If no cached candidate
     /// passes `may_go` any more, ranks `all` and caches the first `count`.
@@ -82,7 +82,7 @@ impl Chosen {
         may_go: impl Fn(&Connection) -> bool,
         all: impl FnOnce() -> Vec<&'a Arc<Connection>>,
     ) -> Option<Arc<Connection>> {
-        if self.at.is_some_and(|at| at.elapsed() >= PAUSE) {
+        if self.at.is_some_and(|at| at.elapsed() >= LOOK_INTERVAL) {
             self.connections.clear();
         }
         while let Some((activity, connection)) = self.connections.last() {
@@ -93,7 +93,7 @@ impl Chosen {
         }
         // The sort keys change concurrently, so each is read only once.
         let with_key = |one: &'a Arc<Connection>| {
-            ((Reverse(one.of_its_address()), one.loss(), one.last_activity()), one)
+            ((Reverse(one.address_connections()), one.loss(), one.last_activity()), one)
         };
         let mut all: Vec<_> = all().into_iter().map(with_key).collect();
         if all.len() > count {
@@ -132,7 +132,7 @@ impl Open {
         all.sort_by_cached_key(|one| {
             (
                 one.loss() != Loss::Nothing,
-                Reverse(one.of_its_address()),
+                Reverse(one.address_connections()),
                 one.loss(),
                 one.last_activity(),
             )
@@ -144,7 +144,11 @@ impl Open {
     fn add_surplus(&mut self, connection: &Arc<Connection>, most: usize) {
         if self.surplus.len() >= most {
             let rank = |one: &&Arc<Connection>| {
-                (Reverse(one.of_its_address()), one.loss() == Loss::Replies, one.last_activity())
+                (
+                    Reverse(one.address_connections()),
+                    one.loss() == Loss::Replies,
+                    one.last_activity(),
+                )
             };
             if let Some(one) = self.surplus.iter().min_by_key(rank) {
                 one.lose_place_if(|_| true);
@@ -196,7 +200,9 @@ impl Connections {
     fn replace(&self, open: &mut Open, limit: usize, address: IpAddr) -> bool {
         let own = open.clients.get(&address).map_or(0, |client| client.connections.load(Relaxed));
         open.end_one(limit, |one| {
-            self.footprint.is_none() || one.loss() == Loss::Nothing || one.of_its_address() > own
+            self.footprint.is_none()
+                || one.loss() == Loss::Nothing
+                || one.address_connections() > own
         })
     }
 
@@ -293,11 +299,11 @@ impl Connection {
 
     /// Whether it may still be about to send its first request.
     fn is_new(&self) -> bool {
-        !self.has_spoken() && self.opened.elapsed() < NEW
+        !self.has_spoken() && self.opened.elapsed() < FIRST_REQUEST_GRACE
     }
 
     /// The number of this port's connections from the client's IP address.
-    fn of_its_address(&self) -> usize {
+    fn address_connections(&self) -> usize {
         self.client.connections.load(Relaxed)
     }
 
@@ -357,7 +363,7 @@ mod tests {
 
         all[1].set_listening(true);
         port.group.intervals.fetch_add(10, Relaxed);
-        tokio::time::advance(PAUSE).await;
+        tokio::time::advance(LOOK_INTERVAL).await;
         assert!(refused[2].is_admitted(), "it replaces an idle one");
         assert_eq!(ending(&all), [0, 2, 9]);
     }

@@ -22,7 +22,7 @@ use std::{
 
 use tokio::{sync::watch, time::sleep};
 
-use super::{Connection, GroupState, PAUSE, PortGroup, Shortage};
+use super::{Connection, GroupState, LOOK_INTERVAL, PortGroup, Shortage};
 use crate::memory::{self, Level, Pressure};
 
 /// The bytes to free in addition to the excess, because other clients allocate meanwhile.
@@ -40,8 +40,12 @@ impl PortGroup {
         while let Some(pressure) = memory::pressure() {
             self.0.relieve(pressure);
             let is_overdrawn = self.0.budget.lent_bytes() > pressure.lendable + pressure.tolerated;
-            sleep(if is_overdrawn || pressure.level > Level::Ample { QUICK_PAUSE } else { PAUSE })
-                .await;
+            sleep(if is_overdrawn || pressure.level > Level::Ample {
+                QUICK_PAUSE
+            } else {
+                LOOK_INTERVAL
+            })
+            .await;
         }
         pending().await
     }
@@ -153,7 +157,7 @@ mod tests {
         let relieve = async |level, excess_mib: u64, tolerated_mib: u64| {
             let (excess, tolerated) = (excess_mib * MIB, tolerated_mib * MIB);
             group.0.relieve(Pressure { level, lendable: 0, tolerated, excess });
-            tokio::time::advance(PAUSE).await;
+            tokio::time::advance(LOOK_INTERVAL).await;
             String::from_iter(all.iter().map(|one| if one.cut.is_cancelled() { 'x' } else { '-' }))
         };
         for _ in 0..=STALL_LOOKS {

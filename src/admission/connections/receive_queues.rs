@@ -16,7 +16,7 @@ use super::{Connection, Footprint, footprint::AMPLE_LIMIT};
 use crate::{admission::accounts, memory};
 
 /// A queue has at most the memory limit divided by this, unless that is below `DEFAULT_BYTES`.
-const ONE_PART: u64 = 2048;
+const LIMIT_DIVISOR: u64 = 2048;
 /// The smallest queue: a few packets.
 const LEAST_BYTES: u64 = 8 * 1024;
 /// What Linux gives a new socket.
@@ -61,7 +61,7 @@ impl ReceiveQueues {
         // Once the listener has a size, the kernel never sizes the queues again. So a large node
         // sets none until the share falls below the default.
         let is_ample = limit > AMPLE_LIMIT && share >= DEFAULT_BYTES && self.bytes.is_none();
-        (!is_ample).then(|| (limit / ONE_PART).clamp(DEFAULT_BYTES, MOST_BYTES).min(share))
+        (!is_ample).then(|| (limit / LIMIT_DIVISOR).clamp(DEFAULT_BYTES, MOST_BYTES).min(share))
     }
 }
 

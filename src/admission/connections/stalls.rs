@@ -18,7 +18,7 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-use super::{Connection, GroupState, PAUSE};
+use super::{Connection, GroupState, LOOK_INTERVAL};
 use crate::memory;
 
 /// From this many open turns on a port, each new turn tries to close a stalled connection.
@@ -38,7 +38,7 @@ const CROWD_LOOKS: usize = 4;
 /// streams.
 pub(super) const TURN_LOOKS: usize = 80;
 /// How long a request waits for memory before it closes stalled connections.
-const QUIET: Duration = Duration::from_secs(1);
+const WAIT_BEFORE_CLOSING: Duration = Duration::from_secs(1);
 /// How many waiters of each kind wake for every look. The others sleep longer, because the timers
 /// of thousands would take a whole CPU.
 const FEW_WAITERS: usize = 32;
@@ -73,7 +73,7 @@ pub(super) struct Looks {
 
 impl Looks {
     fn advance(&mut self, activities: u64) {
-        if self.newest.is_none_or(|at| at.elapsed() >= PAUSE) {
+        if self.newest.is_none_or(|at| at.elapsed() >= LOOK_INTERVAL) {
             self.newest = Some(Instant::now());
             self.activities.truncate(TURN_LOOKS);
             self.activities.push_front(activities);
@@ -103,7 +103,11 @@ impl GroupState {
         looks.advance(self.activities.load(Relaxed));
         let waiters = &mut looks.waiters[usize::from(shortage == Shortage::Replies)];
         *waiters += 1;
-        if *waiters <= FEW_WAITERS { PAUSE } else { rand::random_range(PAUSE..2 * QUIET) }
+        if *waiters <= FEW_WAITERS {
+            LOOK_INTERVAL
+        } else {
+            rand::random_range(LOOK_INTERVAL..2 * WAIT_BEFORE_CLOSING)
+        }
     }
 
     /// The activity number `looks` looks ago; 0 if there have been fewer.
@@ -125,7 +129,8 @@ impl GroupState {
             }
             looks.handled.push(shortage);
         }
-        let is_crowd = looks.last_cut.is_some_and(|at| at.elapsed() < PAUSE * STALL_LOOKS as u32);
+        let is_crowd =
+            looks.last_cut.is_some_and(|at| at.elapsed() < LOOK_INTERVAL * STALL_LOOKS as u32);
         let still = match shortage {
             Shortage::Requests(_) if !is_crowd => REQUEST_LOOKS,
             Shortage::Replies if !is_crowd => STALL_LOOKS,
@@ -171,7 +176,7 @@ impl Connection {
         let (group, begun) = (&self.port.group, Instant::now());
         loop {
             sleep(group.join_look(shortage)).await;
-            if begun.elapsed() >= QUIET {
+            if begun.elapsed() >= WAIT_BEFORE_CLOSING {
                 group.cut_stalled(shortage);
             }
         }

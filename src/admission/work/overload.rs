@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long the node counts as overloaded after a request has missed its deadline.
-const MEMORY: Duration = Duration::from_secs(3);
+const OVERLOAD_PERIOD: Duration = Duration::from_secs(3);
 /// The number of classes with an estimate. Classes that share a slot replace each other.
 const SLOTS: usize = 256;
 /// A request may begin beside others that would delay it by at most this.
 const TOLERATED_DELAY: Duration = Duration::from_millis(100);
 /// An estimated time is at most the timeout divided by this. `needed_time` is then at most half of
 /// the timeout, so each request may wait for the other half.
-const MAX_PART: u32 = 5;
+const TIMEOUT_DIVISOR: u32 = 5;
 /// The least time between two checks of a waiting request.
 const LEAST_PAUSE: Duration = Duration::from_millis(10);
 
@@ -87,9 +87,9 @@ impl Overload {
     /// What a request of this class needs. `None` unless the node is overloaded.
     pub(super) fn estimate(&self, class: u64, timeout: Duration) -> Option<Estimate> {
         let mut state = self.0.lock();
-        state.last_miss.filter(|at| at.elapsed() < MEMORY)?;
+        state.last_miss.filter(|at| at.elapsed() < OVERLOAD_PERIOD)?;
         let estimate = *state.estimate(class);
-        Some(Estimate { time: estimate.time.min(timeout / MAX_PART), ..estimate })
+        Some(Estimate { time: estimate.time.min(timeout / TIMEOUT_DIVISOR), ..estimate })
     }
 }
 
@@ -103,7 +103,7 @@ impl Estimate {
     /// The time that must be left when the request begins: 2.5 times its running time, which is
     /// enough to share a CPU with another request.
     pub(super) fn needed_time(self) -> Duration {
-        self.time * MAX_PART / 2
+        self.time * TIMEOUT_DIVISOR / 2
     }
 
     /// How long a waiting request sleeps before it checks again.
@@ -131,7 +131,7 @@ mod tests {
             [true, false, true]
         );
         assert!(rule(slow).allows(1, 1) && rule(slow).needed_time() == TIMEOUT / 2);
-        tokio::time::advance(MEMORY).await;
+        tokio::time::advance(OVERLOAD_PERIOD).await;
         assert!(overload.estimate(slow, TIMEOUT).is_none());
     }
 }

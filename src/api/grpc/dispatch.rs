@@ -230,7 +230,8 @@ impl Route {
     {
         self.stream_both_ways(method, request, move |caller, request| async move {
             let (metadata, extensions, mut requests) = request.into_parts();
-            let received = requests.only(&caller, &mut caller.ctx(&metadata)?.timeout).await?;
+            let received =
+                requests.read_single(&caller, &mut caller.ctx(&metadata)?.timeout).await?;
             let message = parts::decode(received.message)?;
             // This context only serves the size check below, which ignores the timeout.
             let (api, ctx) = (Arc::clone(&caller.api), caller.ctx_within(Duration::ZERO));
@@ -400,7 +401,7 @@ impl Counted {
         if SERVER_ERRORS.contains(&code) {
             step.fail();
         }
-        method.note_needs(&caller.connection, code, begun);
+        method.record_quorum_need(&caller.connection, code, begun);
         if method.counts_at_end() && code == Code::Ok {
             return;
         }

@@ -23,12 +23,12 @@ use crate::{
 };
 
 /// The longest sample that a client may ask for.
-const MOST_TIME: Duration = Duration::from_secs(30);
+const MAX_SAMPLE_TIME: Duration = Duration::from_secs(30);
 /// The scan for the largest keys may take this long, even if the sample is shorter.
-const LEAST_TIME: Duration = Duration::from_millis(500);
+const MIN_SCAN_TIME: Duration = Duration::from_millis(500);
 /// A call takes at least this long, and holds one of the node's few samples meanwhile. That bounds
 /// how fast unread replies can pile up.
-const LEAST_STAY: Duration = Duration::from_millis(100);
+const MIN_CALL_TIME: Duration = Duration::from_millis(100);
 /// The most hot keys in a response.
 const MOST_BUSIEST: usize = 256;
 /// The most large keys in a response.
@@ -45,9 +45,9 @@ impl Api {
         let pb::SampleKeysRequest { keyspace, prefix, duration_ms, sizes } = request;
         let (keyspace, begun) = (KeyspaceName::try_from(keyspace)?, Instant::now());
         let time = Duration::from_millis(duration_ms.into());
-        if time > MOST_TIME.min(ctx.timeout) || prefix.len() > MAX_KEY_BYTES {
+        if time > MAX_SAMPLE_TIME.min(ctx.timeout) || prefix.len() > MAX_KEY_BYTES {
             return Err(Error::Invalid(format!(
-                "a sample lasts at most {MOST_TIME:?} and less than its deadline, and its prefix \
+                "a sample lasts at most {MAX_SAMPLE_TIME:?} and less than its deadline, and its prefix \
                  has at most {MAX_KEY_BYTES} bytes"
             )));
         }
@@ -67,14 +67,14 @@ impl Api {
         let mut response = pb::SampleKeysResponse::default();
         let wait = async {
             if sizes && let Some(view) = self.frontend.local_view(&keyspace, ctx).await? {
-                response = largest(view, &prefix, begun + time.max(LEAST_TIME)).await;
+                response = largest(view, &prefix, begun + time.max(MIN_SCAN_TIME)).await;
             }
             Ok(())
         };
         let count = async {
             sleep_until(begun + time).await;
             let counted = sample.take();
-            sleep_until(begun + LEAST_STAY).await;
+            sleep_until(begun + MIN_CALL_TIME).await;
             Ok(counted)
         };
         // `uses` counts all accesses. `keys` has the counts by key, the busiest first.

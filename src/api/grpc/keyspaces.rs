@@ -40,11 +40,11 @@ impl Api {
         let names_policy = request.policy != i32::from(pb::Policy::Unspecified);
         // Without a policy in the request, a numbered Redis database keeps the one that it shares
         // with "default".
-        let unnamed = match database_id(&request.name).filter(|_| !names_policy) {
+        let default_policy = match database_id(&request.name).filter(|_| !names_policy) {
             Some(_) => self.frontend.policy_of_databases(ctx).await?,
             None => Policy::default(),
         };
-        let (shard, create) = (request.shard, convert::create_keyspace(request, unnamed)?);
+        let (shard, create) = (request.shard, convert::create_keyspace(request, default_policy)?);
         let ctx = ctx.remaining(begun);
         let done = match shard {
             0 => self.frontend.command(create, ctx).await?,

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The largest response for a client without the header. Leaves room for a pipeline's envelope.
-const USUAL_BYTES: usize = MAX_BATCH_BYTES - 1024;
+const MAX_DEFAULT_RESPONSE_BYTES: usize = MAX_BATCH_BYTES - 1024;
 
 /// The most bytes of a request in a cluster with this value limit: the largest write and its
 /// framing.
@@ -33,7 +33,7 @@ pub(super) fn check_write(bytes: usize, ctx: Ctx) -> Result<()> {
 }
 
 fn too_large(bytes: usize, ctx: Ctx) -> Option<String> {
-    (bytes > USUAL_BYTES && !ctx.takes_large_values).then(|| {
+    (bytes > MAX_DEFAULT_RESPONSE_BYTES && !ctx.takes_large_values).then(|| {
         format!(
             "the response has a large value and {bytes} bytes, and gRPC clients take \
              {MAX_BATCH_BYTES} by default; raise the client's limit for received messages, and \

@@ -209,7 +209,7 @@ impl Method {
     /// Records whether a finished call shows that its client needs a quorum. A node that loses its
     /// quorum disconnects such clients, so that they try another node. Any read may be `local`, so
     /// only a watch or a failed call shows the need.
-    pub(super) fn note_needs(self, connection: &Connection, code: Code, begun: Instant) {
+    pub(super) fn record_quorum_need(self, connection: &Connection, code: Code, begun: Instant) {
         let has_failed = matches!(
             code,
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
@@ -224,7 +224,7 @@ impl Method {
 
     /// Whether the method is refused on a connection beyond the port's limit. The methods for
     /// operators work on such a connection too.
-    pub(super) fn needs_place(self) -> bool {
+    pub(super) fn needs_admitted_connection(self) -> bool {
         ["larder.v1.Cache/", "larder.v1.Locks/"].iter().any(|start| self.path().starts_with(start))
     }
 

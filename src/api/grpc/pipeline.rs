@@ -439,7 +439,7 @@ impl State {
             Wire::Error(error) => Code::from_i32(error.code),
             _ => Code::Ok,
         };
-        ticket.method.note_needs(&self.connection, code, ticket.begun);
+        ticket.method.record_quorum_need(&self.connection, code, ticket.begun);
         self.api.count(ticket.method, code, ticket.begun);
         Some(pb::PipelineResponse { id: ticket.id, result: Some(result) })
     }

@@ -50,7 +50,7 @@ pub(super) struct Requests {
     /// The memory in which the message arrives, if it is borrowed.
     loan: Option<Loan>,
     /// How much longer the message may wait for memory.
-    patience: Duration,
+    memory_wait_left: Duration,
     /// Set while the node waits for the client's data: since when, and the guard by which the node
     /// detects a stalled client.
     turn: Option<(Instant, ClientsTurn)>,
@@ -60,7 +60,7 @@ impl Requests {
     /// A stream of messages.
     pub(super) fn new(body: RequestBody, metadata: &MetadataMap) -> Self {
         let is_gzip = metadata.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
-        let (data, patience) = (Bytes::new(), REQUEST_PATIENCE);
+        let (data, memory_wait_left) = (Bytes::new(), REQUEST_PATIENCE);
         Self {
             body,
             data,
@@ -68,25 +68,25 @@ impl Requests {
             is_stream: true,
             has_large_value: false,
             loan: None,
-            patience,
+            memory_wait_left,
             turn: None,
         }
     }
 
     /// Reads a body with exactly one message. A wait for memory takes up to half of `timeout`, and
     /// is deducted from it.
-    pub(super) async fn only(
+    pub(super) async fn read_single(
         &mut self,
         caller: &Caller,
         timeout: &mut Duration,
     ) -> Result<Received> {
-        (self.is_stream, self.patience) = (false, *timeout / 2);
+        (self.is_stream, self.memory_wait_left) = (false, *timeout / 2);
         let received = self.read(caller).await?;
         let received = received.ok_or_else(|| errors::unreadable("the message is missing"))?;
         if self.fill(caller, true).await? {
             return Err(errors::unreadable("more data follow the message"));
         }
-        *timeout -= *timeout / 2 - self.patience;
+        *timeout -= *timeout / 2 - self.memory_wait_left;
         self.turn = None;
         Ok(received)
     }
@@ -94,7 +94,7 @@ impl Requests {
     /// The next message of a stream; `None` at its end.
     pub(super) async fn next(&mut self, caller: &Caller) -> Result<Option<Received>> {
         let received = self.read(caller).await;
-        (self.turn, self.loan, self.patience) = (None, None, REQUEST_PATIENCE);
+        (self.turn, self.loan, self.memory_wait_left) = (None, None, REQUEST_PATIENCE);
         received
     }
 
@@ -119,7 +119,7 @@ impl Requests {
         let has_deadline = is_large && !self.is_stream;
         if has_deadline
             && budget.has_queue()
-            && backlog.is_longer_than(self.patience / 2, address)
+            && backlog.is_longer_than(self.memory_wait_left / 2, address)
             && !budget.try_reserve(&mut memory, length, connection)
         {
             self.body.record_refusal();
@@ -160,8 +160,8 @@ impl Requests {
             // even to a stream that is not polled, because its responses are unread.
             let _held = connection.hold_request();
             let (begun, _paused) = (Instant::now(), self.body.pause());
-            Box::pin(budget.reserve(memory, bytes, connection, self.patience)).await?;
-            self.patience = self.patience.saturating_sub(begun.elapsed());
+            Box::pin(budget.reserve(memory, bytes, connection, self.memory_wait_left)).await?;
+            self.memory_wait_left = self.memory_wait_left.saturating_sub(begun.elapsed());
         }
         Ok(())
     }
@@ -200,7 +200,7 @@ impl Requests {
                         .get_or_insert_with(|| (now, caller.connection.wait_for_request()));
                     let from = if self.is_stream || self.has_large_value { now } else { *since };
                     let deadline = from + ARRIVAL_TIMEOUT;
-                    Box::pin(timeout_at(deadline, next)).await.map_err(|_| late())?
+                    Box::pin(timeout_at(deadline, next)).await.map_err(|_| arrival_timed_out())?
                 }
                 None => next.await,
             };
@@ -275,7 +275,7 @@ fn not_gzip() -> Error {
     Error::Unimplemented(why.into())
 }
 
-fn late() -> Error {
+fn arrival_timed_out() -> Error {
     let why = format!("the request did not arrive within {ARRIVAL_TIMEOUT:?}; send it again");
     Error::DeadlineExceeded(why)
 }

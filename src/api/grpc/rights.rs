@@ -41,7 +41,7 @@ impl Caller {
     /// # Errors
     /// `PermissionDenied`, or `ResourceExhausted` if the connection is beyond the port's limit.
     pub(super) fn authorize(&self, method: Method) -> Result<()> {
-        if method.needs_place() && !self.is_node() && !self.connection.is_admitted() {
+        if method.needs_admitted_connection() && !self.is_node() && !self.connection.is_admitted() {
             return Err(self.turn_away());
         }
         let (access, role) = (&self.api.access, self.login.role);

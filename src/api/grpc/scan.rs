@@ -88,7 +88,7 @@ async fn start_here(caller: &Caller, request: &pb::ScanRequest, ctx: Ctx) -> Res
     let hash = scan_hash(&api.cluster_id(), &scan);
     let token =
         (!page_token.is_empty()).then(|| PageToken::decode(&page_token, hash)).transpose()?;
-    let (page_of, elements) = (page.then_some(hash), scan.elements);
+    let (paged_scan_hash, elements) = (page.then_some(hash), scan.elements);
     let has_slot_rule =
         api.frontend.partition_map(&scan.keyspace).is_some_and(|map| map.has_slot_rule());
     // The scan of this shard alone; `None` if the keyspace is spread, and needs a merged scan.
@@ -106,13 +106,14 @@ async fn start_here(caller: &Caller, request: &pb::ScanRequest, ctx: Ctx) -> Res
         },
     };
     let Some(scan) = here else {
-        let merged = MergedAnswers::begin(api, request, page_of, token, permit, ctx).await?;
+        let merged =
+            MergedAnswers::begin(api, request, paged_scan_hash, token, permit, ctx).await?;
         api.count(Method::Scan, Code::Ok, begun);
         return Ok(caller.pace(caller.stream(merged)).boxed());
     };
     let mut stream =
         ScanStream::new(api, Chunks::new(&api.frontend, scan, elements), permit, begun);
-    stream.page_of = page_of;
+    stream.paged_scan_hash = paged_scan_hash;
     Ok(caller.pace(stream).boxed())
 }
 
@@ -199,7 +200,7 @@ struct MergedAnswers {
     api: Arc<Api>,
     merged: MergedScan<Chunks>,
     /// The scan's hash if the client asked for one page, for the token of the next.
-    page_of: Option<u64>,
+    paged_scan_hash: Option<u64>,
     is_done: bool,
 }
 
@@ -208,7 +209,7 @@ impl MergedAnswers {
     async fn begin(
         api: &Arc<Api>,
         request: &pb::ScanRequest,
-        page_of: Option<u64>,
+        paged_scan_hash: Option<u64>,
         token: Option<PageToken>,
         permit: Permit,
         ctx: Ctx,
@@ -216,12 +217,13 @@ impl MergedAnswers {
         let mut request =
             pb::ScanRequest { page: false, page_token: Bytes::new(), ..request.clone() };
         let scan = ScanRequest::try_from(request.clone())?.scan;
-        let (is_page, keyspace) = (page_of.is_some(), token.as_ref().map(|it| it.point.keyspace));
+        let (is_page, keyspace) =
+            (paged_scan_hash.is_some(), token.as_ref().map(|it| it.point.keyspace));
         if let Some(token) = token {
             request.start_after = token.after;
         }
         let merged = MergedScan::begin(&api.streams, request, scan, is_page, keyspace, permit, ctx);
-        Ok(Self { merged: merged.await?, api: Arc::clone(api), page_of, is_done: false })
+        Ok(Self { merged: merged.await?, api: Arc::clone(api), paged_scan_hash, is_done: false })
     }
 }
 
@@ -233,7 +235,7 @@ impl Answers for MergedAnswers {
             return Ok(None);
         }
         let (entries, end) = self.merged.next().await?;
-        let next_page_token = match (end, self.page_of) {
+        let next_page_token = match (end, self.paged_scan_hash) {
             (ChunkEnd::Limit, Some(scan)) => {
                 let (keyspace, after) = self.merged.position();
                 PageToken::of_spread(keyspace, scan, after).encode()
@@ -251,7 +253,7 @@ impl Answers for MergedAnswers {
 struct ScanStream {
     chunks: Chunks,
     /// The scan's hash if the client asked for one page, for the token of the next.
-    page_of: Option<u64>,
+    paged_scan_hash: Option<u64>,
     header: Option<pb::ResponseHeader>,
     /// The final code, once the stream has ended.
     ended: Option<Code>,
@@ -264,12 +266,12 @@ impl ScanStream {
     fn new(api: &Arc<Api>, chunks: Chunks, _permit: Permit, begun: Instant) -> Self {
         let point = chunks.scan.point();
         let (header, api) = (api.header(point.revision, point.clock), Arc::clone(api));
-        Self { chunks, page_of: None, header, ended: None, begun, api, _permit }
+        Self { chunks, paged_scan_hash: None, header, ended: None, begun, api, _permit }
     }
 
     fn respond(&mut self) -> Result<pb::ScanResponse> {
         let (entries, end) = self.chunks.next_chunk()?;
-        let next_page_token = match (end, self.page_of) {
+        let next_page_token = match (end, self.paged_scan_hash) {
             (ChunkEnd::Limit, Some(scan)) => {
                 let after = self.chunks.scan.pause();
                 PageToken { point: self.chunks.scan.point(), scan, after }.encode()

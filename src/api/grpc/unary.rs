@@ -103,7 +103,7 @@ async fn arrive(
     let metadata = MetadataMap::from_headers(head.headers);
     let mut ctx = caller.ctx(&metadata)?;
     let Received { message, memory } =
-        Requests::new(body, &metadata).only(caller, &mut ctx.timeout).await?;
+        Requests::new(body, &metadata).read_single(caller, &mut ctx.timeout).await?;
     // The permit comes last, so that a client that withholds its message holds none.
     let permit = needs_permit.then(|| api.admission.request(connection)).transpose()?;
     Ok(Arrived { message, ctx, _memory: memory, _permit: permit })

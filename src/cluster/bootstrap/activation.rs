@@ -38,7 +38,7 @@ pub async fn run<F: Future<Output = Result<()>>>(node: Arc<Node>, prepare: impl 
         if !may_activate(&voters, &matched, FOUNDING_INDEX) {
             continue;
         }
-        if let Err(error) = settings::found(&node).and_then(|()| prepare()).await {
+        if let Err(error) = settings::propose_initial(&node).and_then(|()| prepare()).await {
             tracing::debug!(%error, "the settings are not ready for activation");
             continue;
         }

@@ -163,7 +163,7 @@ impl<S: BindingStore> Bootstrap<S> {
                 tracing::info!(%cluster, name, %incarnation, "bound to its cluster");
                 return Ok(Outcome::Bound(Bound { cluster, founders, store, published }));
             }
-            let me = view(identity, false);
+            let me = seed_state(identity, false);
             let others =
                 peers.others().await.into_iter().filter(|name| !seeds.contains(name)).collect();
             let mut config = SeedConfig { seeds: seeds.clone(), others, bootstrap_record: None };
@@ -174,7 +174,7 @@ impl<S: BindingStore> Bootstrap<S> {
                 match peers.bootstrap_record().await {
                     Ok(bootstrap_record) => config.bootstrap_record = bootstrap_record,
                     Err(why) => {
-                        tell(
+                        publish_wait_reason(
                             &waiting,
                             format!(
                                 "no cluster yet; cannot tell whether these seeds had one before: \
@@ -211,18 +211,21 @@ impl<S: BindingStore> Bootstrap<S> {
                     }
                     Err(JoinError::Retired) => return Ok(Outcome::Retired(store)),
                     Err(JoinError::Other(why)) => {
-                        tell(&waiting, why);
+                        publish_wait_reason(&waiting, why);
                         pause(options).await;
                         continue;
                     }
                 },
                 Step::Wait(why @ WaitReason::AlreadyBootstrapped { .. }) => {
-                    tell(&waiting, format!("{why}: {}", peers.delete_bootstrap_record_command()));
+                    publish_wait_reason(
+                        &waiting,
+                        format!("{why}: {}", peers.delete_bootstrap_record_command()),
+                    );
                     pause(options).await;
                     continue;
                 }
                 Step::Wait(why) => {
-                    tell(&waiting, why.to_string());
+                    publish_wait_reason(&waiting, why.to_string());
                     pause(options).await;
                     continue;
                 }
@@ -266,7 +269,7 @@ pub async fn watch_founder(
         }
         _ => return FounderWatch::Settled,
     };
-    let me = view(identity, false);
+    let me = seed_state(identity, false);
     loop {
         if holds_data() {
             return FounderWatch::Settled;
@@ -294,7 +297,7 @@ pub async fn watch_founder(
 }
 
 /// This node's state, as input to `decide`.
-fn view(identity: Identity, holds_data: bool) -> SeedState {
+fn seed_state(identity: Identity, holds_data: bool) -> SeedState {
     let Identity { name, incarnation, binding, .. } = identity;
     SeedState { name, incarnation, binding, holds_data }
 }
@@ -374,7 +377,7 @@ pub async fn save<S: BindingStore>(mut store: S, binding: Binding) -> Result<S> 
 }
 
 /// Publishes why the node waits, and logs a new reason.
-fn tell(waiting: &watch::Sender<Option<String>>, reason: String) {
+fn publish_wait_reason(waiting: &watch::Sender<Option<String>>, reason: String) {
     waiting.send_if_modified(|now| {
         if now.as_deref() == Some(&reason) {
             return false;

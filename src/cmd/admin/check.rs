@@ -1,8 +1,8 @@
 //! `check`: verifies that the whole cluster works.
 //!
-//! A round (`look`) runs every check once, and each check gives a `Finding`. Rounds repeat until
-//! all checks pass or the timeout ends, and the last round is printed. A check returns the text of
-//! its finding: in `Ok` if it passes, else in `Err`. `--deep` runs `check_deep` instead.
+//! A round (`run_checks`) runs every check once, and each check gives a `Finding`. Rounds repeat
+//! until all checks pass or the timeout ends, and the last round is printed. A check returns the
+//! text of its finding: in `Ok` if it passes, else in `Err`. `--deep` runs `check_deep` instead.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -101,7 +101,7 @@ pub(crate) async fn run(
         return conclusion;
     }
     let findings = loop {
-        let findings = look(&client, &options, args).await;
+        let findings = run_checks(&client, &options, args).await;
         if findings.iter().all(|finding| finding.holds) || Instant::now() + PAUSE >= deadline {
             break findings;
         }
@@ -141,7 +141,7 @@ fn report(printer: Printer, findings: &[Finding]) -> Result<(), Failure> {
 }
 
 /// Runs every check once.
-async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Finding> {
+async fn run_checks(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Finding> {
     let mut all = client.status_all().await;
     let several = has_several_shards(&all);
     let mut shards = match members(client, several).await {
@@ -156,17 +156,21 @@ async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Findi
     // All nodes must report one cluster id. Each shard also has an id of its own.
     let mut same = cluster(&answered, |status| &status.header.cluster_id);
     if several {
-        let own = each(&shards, |shard| cluster(&nodes_of(shard), |one| &one.shard_cluster_id));
+        let own =
+            for_each_shard(&shards, |shard| cluster(&nodes_of(shard), |one| &one.shard_cluster_id));
         same = own.and(same);
     }
     let mut findings = vec![Finding::of("nodes", nodes(&all, &misaddressed(client, &all).await))];
     if several || args.expect_shards.is_some() {
-        findings.push(Finding::of("shards", serving(&shards, args.expect_shards)));
+        findings.push(Finding::of("shards", check_shards(&shards, args.expect_shards)));
     }
     findings.extend([
         Finding::of("cluster", same),
-        Finding::of("leader", each(&shards, |shard| leader(&nodes_of(shard)))),
-        Finding::of("voters", each(&shards, |shard| voters(&shard.members, args.expect_voters))),
+        Finding::of("leader", for_each_shard(&shards, |shard| leader(&nodes_of(shard)))),
+        Finding::of(
+            "voters",
+            for_each_shard(&shards, |shard| voters(&shard.members, args.expect_voters)),
+        ),
     ]);
     let data = match shards.first() {
         Some(first) if findings.iter().all(|finding| finding.holds) => {
@@ -176,7 +180,9 @@ async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Findi
         _ => Err("skipped because another check failed".into()),
     };
     findings.push(Finding::of("data", data));
-    findings.extend(declared(client, &shards).await.map(|why| Finding::of("keyspaces", Err(why))));
+    findings.extend(
+        missing_declared(client, &shards).await.map(|why| Finding::of("keyspaces", Err(why))),
+    );
     findings.extend(drains(client, &shards).await.map(|found| Finding::of("drain", found)));
     findings.extend(replicas.map(|states| Finding::of("replicas", Ok(states))));
     // An unfinished upgrade passes. It is listed because it keeps the new features off.
@@ -223,7 +229,7 @@ fn named_members(shards: &[Shard]) -> Vec<(String, &Member)> {
 }
 
 /// Runs a check for each shard. If some shards fail, the text names only these shards.
-fn each(
+fn for_each_shard(
     shards: &[Shard],
     check: impl Fn(&Shard) -> Result<String, String>,
 ) -> Result<String, String> {
@@ -241,7 +247,7 @@ fn each(
 }
 
 /// Checks that every shard serves its keyspaces, and that the number of shards is the expected one.
-fn serving(shards: &[Shard], expected: Option<u32>) -> Result<String, String> {
+fn check_shards(shards: &[Shard], expected: Option<u32>) -> Result<String, String> {
     let found = count(shards.len() as u64, "shard");
     let other = expected.filter(|expected| u32::try_from(shards.len()) != Ok(*expected));
     let other = other.map(|expected| format!("found {found}; expected {expected}"));
@@ -251,7 +257,7 @@ fn serving(shards: &[Shard], expected: Option<u32>) -> Result<String, String> {
 
 /// Describes the keyspaces that the nodes' settings declare, but that do not exist. `None` if there
 /// are none.
-async fn declared(client: &Client, shards: &[Shard]) -> Option<String> {
+async fn missing_declared(client: &Client, shards: &[Shard]) -> Option<String> {
     let missing: Vec<_> = match shards {
         // For a single shard, `members` has not fetched the missing keyspaces.
         [_] => match client.shards().await {
@@ -476,13 +482,13 @@ mod tests {
     #[test]
     fn shards_are_counted_and_judged_one_by_one() {
         let mut shards = [0, 1].map(|number| Shard { number, answers: true, ..Shard::default() });
-        assert_eq!(serving(&shards, Some(2)).unwrap(), "2 shards without a problem");
-        assert_eq!(serving(&shards, Some(3)).unwrap_err(), "found 2 shards; expected 3");
+        assert_eq!(check_shards(&shards, Some(2)).unwrap(), "2 shards without a problem");
+        assert_eq!(check_shards(&shards, Some(3)).unwrap_err(), "found 2 shards; expected 3");
         shards[1].answers = false;
-        assert_eq!(serving(&shards, None).unwrap_err(), "shard 1 is unreachable");
+        assert_eq!(check_shards(&shards, None).unwrap_err(), "shard 1 is unreachable");
         let answers =
             |shard: &Shard| if shard.answers { Ok("yes".into()) } else { Err("no".into()) };
-        assert_eq!(each(&shards, answers).unwrap_err(), "shard 1: no");
-        assert_eq!(each(&shards[..1], answers).unwrap(), "yes");
+        assert_eq!(for_each_shard(&shards, answers).unwrap_err(), "shard 1: no");
+        assert_eq!(for_each_shard(&shards[..1], answers).unwrap(), "yes");
     }
 }

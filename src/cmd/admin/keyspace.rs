@@ -209,7 +209,7 @@ pub(crate) async fn keyspace(
                 Err(error) if evict && options.cap_bytes > 0 && eviction_helps(&error, shard) => {
                     create_by_eviction(client, &name, options, shard).await
                 }
-                created => known(created, LIST),
+                created => explain_unknown(created, LIST),
             };
             done(printer, "created", &name, created?.revision)?;
             warn_of_settings(printer, &name, Some(max_memory), Some(policy));
@@ -221,7 +221,7 @@ pub(crate) async fn keyspace(
                 policy: policy.map(Policy::from),
                 evict,
             };
-            let header = known(client.set_keyspace(&name, change).await, LIST)?;
+            let header = explain_unknown(client.set_keyspace(&name, change).await, LIST)?;
             done(printer, "changed", &name, header.revision)?;
             warn_of_settings(printer, &name, max_memory, policy.map(Policy::from));
             Ok(())
@@ -233,13 +233,13 @@ pub(crate) async fn keyspace(
                 Some(_) => client.keyspaces().await?.keyspaces,
                 None => Vec::new(),
             };
-            let header = known(client.drop_keyspace(&name).await, LIST)?;
+            let header = explain_unknown(client.drop_keyspace(&name).await, LIST)?;
             done(printer, "dropped", &name, header.revision)?;
             evicts_after_drop(&name, &before).iter().for_each(|warning| printer.warn(warning));
             Ok(())
         }
         KeyspaceVerb::Flush { name } => {
-            let flushed = known(client.flush_keyspace(&name).await, LIST)?;
+            let flushed = explain_unknown(client.flush_keyspace(&name).await, LIST)?;
             if printer.is_json() {
                 return printer.json(&json!({
                     "flushed": name,
@@ -292,11 +292,11 @@ async fn create_by_eviction(
     shard: u32,
 ) -> Result<Header, Failure> {
     let placeholder = KeyspaceOptions { cap_bytes: PLACEHOLDER_CAP, ..options };
-    known(client.create_keyspace_on(name, placeholder, shard).await, LIST)?;
+    explain_unknown(client.create_keyspace_on(name, placeholder, shard).await, LIST)?;
     let change = KeyspaceChange { cap_bytes: Some(options.cap_bytes), policy: None, evict: true };
     let cause = match client.set_keyspace(name, change).await {
         Err(cause) if !cause.is_outcome_unknown() => cause,
-        raised => return known(raised, LIST),
+        raised => return explain_unknown(raised, LIST),
     };
     // A keyspace with the name of a database adopts the database's keys and locks, and a drop would
     // delete them. Only shard 0 has databases.
@@ -314,7 +314,7 @@ async fn create_by_eviction(
 
 /// Converts the result of a change. If its outcome is unknown, the error suggests running the
 /// command `look`. The library's usual advice, to read the key, would not help.
-pub(crate) fn known<T>(result: Result<T, ClientError>, look: &str) -> Result<T, Failure> {
+pub(crate) fn explain_unknown<T>(result: Result<T, ClientError>, look: &str) -> Result<T, Failure> {
     match result {
         Err(ClientError::OutcomeUnknown(why)) => {
             let message = format!("the outcome of the change is unknown: {why}; check with {look}");
@@ -436,7 +436,8 @@ pub(crate) async fn limits(
     match args.verb {
         LimitsVerb::Get => get(client, printer).await,
         LimitsVerb::Set { max_memory, evict } => {
-            let header = known(client.set_limits(max_memory.0, evict).await, "larder limits get")?;
+            let header =
+                explain_unknown(client.set_limits(max_memory.0, evict).await, "larder limits get")?;
             missing_unit("the cache", max_memory).iter().for_each(|warning| printer.warn(warning));
             if printer.is_json() {
                 return printer

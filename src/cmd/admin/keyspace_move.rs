@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{keyspace::known, keyspace_spread, shards::problem};
+use super::{keyspace::explain_unknown, keyspace_spread, shards::problem};
 use crate::{
     client::{Client, KeyspaceMove, Shard},
     cmd::{
@@ -55,7 +55,7 @@ pub struct MoveArgs {
 
 /// What one list of the shards says about a keyspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Seen {
+enum Location {
     /// Only this reachable shard has the keyspace, and does not move it.
     Resting(u32),
     /// The keyspace moves. The number is its size in bytes.
@@ -68,20 +68,20 @@ enum Seen {
     Missing,
 }
 
-fn see(shards: &[Shard], name: &str) -> Seen {
+fn locate(shards: &[Shard], name: &str) -> Location {
     let answering = shards.iter().filter(|shard| shard.answers);
     let mut found = answering.filter_map(|shard| {
         Some((shard.number, shard.keyspaces.iter().find(|keyspace| keyspace.name == name)?))
     });
     match (found.next(), found.next()) {
-        (Some(_), Some(_)) => Seen::Twice,
+        (Some(_), Some(_)) => Location::Twice,
         (Some((shard, keyspace)), None) => match &keyspace.moving {
-            Some(moving) => Seen::Moving(moving.clone(), keyspace.bytes),
-            None => Seen::Resting(shard),
+            Some(moving) => Location::Moving(moving.clone(), keyspace.bytes),
+            None => Location::Resting(shard),
         },
         (None, _) => match shards.iter().filter_map(problem).collect::<Vec<_>>() {
-            problems if problems.is_empty() => Seen::Missing,
-            problems => Seen::Hidden(problems.join("; ")),
+            problems if problems.is_empty() => Location::Missing,
+            problems => Location::Hidden(problems.join("; ")),
         },
     }
 }
@@ -95,7 +95,7 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: MoveArgs) -> Re
             Some(target) => client.move_keyspace(&name, target).await,
             None => client.cancel_move(&name).await,
         };
-        known(asked, "larder shards")?;
+        explain_unknown(asked, "larder shards")?;
         if no_wait { Ok(None) } else { follow(client, printer, &name, target).await.map(Some) }
     };
     let rests_on = tokio::select! {
@@ -143,27 +143,29 @@ async fn follow(
                 let gathered = keyspace_spread::follow(client, printer, name, target).await?;
                 return Ok(gathered.gathers_at.unwrap_or(0));
             }
-            Ok(answer) => see(&answer.shards, name),
-            Err(error) if error.is_unavailable() => Seen::Hidden(error.to_string()),
+            Ok(answer) => locate(&answer.shards, name),
+            Err(error) if error.is_unavailable() => Location::Hidden(error.to_string()),
             Err(error) => return Err(error.into()),
         };
         let (mut waiting, mut failure) = (String::new(), None);
         match seen {
-            Seen::Resting(shard) if target.is_none_or(|target| target == shard) => {
+            Location::Resting(shard) if target.is_none_or(|target| target == shard) => {
                 return Ok(shard);
             }
-            Seen::Resting(shard) => failure = Some(given_up(name, &format!("is on shard {shard}"))),
-            Seen::Moving(moving, _) if target.is_some_and(|target| target != moving.target) => {
+            Location::Resting(shard) => {
+                failure = Some(given_up(name, &format!("is on shard {shard}")))
+            }
+            Location::Moving(moving, _) if target.is_some_and(|target| target != moving.target) => {
                 failure = Some(given_up(name, &format!("moves to shard {}", moving.target)));
             }
-            Seen::Moving(moving, bytes) => {
+            Location::Moving(moving, bytes) => {
                 progress.set_total(bytes);
                 progress.set(moving.copied_bytes.min(bytes), format!("to shard {}", moving.target));
                 waiting = moving.waiting;
             }
-            Seen::Twice => {}
-            Seen::Hidden(why) => waiting = why,
-            Seen::Missing => {
+            Location::Twice => {}
+            Location::Hidden(why) => waiting = why,
+            Location::Missing => {
                 failure = Some(Failure::NotFound(format!(
                     "the move has ended, because no shard has the keyspace {name} any more; \
                      larder events shows who dropped it"
@@ -207,20 +209,20 @@ mod tests {
 
     #[test]
     fn a_keyspace_rests_once_exactly_one_answering_shard_has_it() {
-        let hidden = Seen::Hidden("shard 1 is unreachable".into());
+        let hidden = Location::Hidden("shard 1 is unreachable".into());
         for (source, target, seen) in [
-            ((true, true), (true, false), Seen::Resting(0)),
-            ((true, true), (true, true), Seen::Twice),
-            ((true, false), (true, true), Seen::Resting(1)),
-            ((false, true), (true, true), Seen::Resting(1)),
+            ((true, true), (true, false), Location::Resting(0)),
+            ((true, true), (true, true), Location::Twice),
+            ((true, false), (true, true), Location::Resting(1)),
+            ((false, true), (true, true), Location::Resting(1)),
             ((true, false), (false, true), hidden),
-            ((true, false), (true, false), Seen::Missing),
+            ((true, false), (true, false), Location::Missing),
         ] {
             let shards = [shard(0, source.0, source.1), shard(1, target.0, target.1)];
-            assert_eq!(see(&shards, "a"), seen, "{source:?} {target:?}");
+            assert_eq!(locate(&shards, "a"), seen, "{source:?} {target:?}");
         }
         let (mut source, moving) = (shard(0, true, true), KeyspaceMove::default());
         source.keyspaces[0].moving = Some(moving.clone());
-        assert_eq!(see(&[source, shard(1, false, false)], "a"), Seen::Moving(moving, 7));
+        assert_eq!(locate(&[source, shard(1, false, false)], "a"), Location::Moving(moving, 7));
     }
 }

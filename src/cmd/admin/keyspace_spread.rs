@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{keyspace::known, keyspace_move::CERTAIN_AFTER, shards::spread_json};
+use super::{keyspace::explain_unknown, keyspace_move::CERTAIN_AFTER, shards::spread_json};
 use crate::{
     client::{Client, SpreadOptions, SpreadProgress},
     cmd::{
@@ -72,7 +72,7 @@ pub(crate) async fn run(
     let mut signals = Signals::of([Signal::INT, Signal::TERM])?;
     let work = async {
         let asked = client.spread_keyspace(&name, SpreadOptions { force, split_multi }).await;
-        let begun = known(asked, "larder shards")?;
+        let begun = explain_unknown(asked, "larder shards")?;
         if no_wait { Ok(begun) } else { follow(client, printer, &begun.name, None).await }
     };
     let reached = tokio::select! {

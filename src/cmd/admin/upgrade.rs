@@ -125,13 +125,13 @@ fn incomplete(all: &[EndpointStatus]) -> Option<String> {
 
 /// Whether every reachable shard can still roll back, and there is at least one.
 fn can_go_back(all: &[EndpointStatus]) -> bool {
-    let ways = ways_back(all);
+    let ways = rollback_notices(all);
     !ways.is_empty() && ways.values().all(Option::is_some)
 }
 
 /// The rollback notice of each reachable shard, by number; `None` if the shard cannot roll back.
 /// Each shard has a feature level of its own.
-fn ways_back(all: &[EndpointStatus]) -> BTreeMap<u32, Option<String>> {
+fn rollback_notices(all: &[EndpointStatus]) -> BTreeMap<u32, Option<String>> {
     let answered = || all.iter().filter_map(|one| one.result.as_ref().ok());
     let of_shard = |shard: u32| {
         let nodes = || answered().filter(|status| status.shard == shard);
@@ -147,8 +147,9 @@ fn ways_back(all: &[EndpointStatus]) -> BTreeMap<u32, Option<String>> {
 /// The notice that the cluster can still roll back, or that only some shards have finished the
 /// upgrade. `None` if no reachable shard can roll back.
 pub(crate) fn way_back(all: &[EndpointStatus]) -> Option<String> {
-    let open =
-        ways_back(all).into_iter().filter_map(|(shard, way)| Some((shard.to_string(), way?)));
+    let open = rollback_notices(all)
+        .into_iter()
+        .filter_map(|(shard, way)| Some((shard.to_string(), way?)));
     let (shards, mut ways): (Vec<_>, Vec<_>) = open.unzip();
     let way_back = ways.pop()?;
     if can_go_back(all) {

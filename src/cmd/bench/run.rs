@@ -117,7 +117,7 @@ pub async fn run(
             let deleting = delete_by_redis(&connections, &options.workload, all.is_cluster());
             let run = Run::new(args, &connections, &options, Probe::Redis(all.servers.clone()));
             tokio::select! {
-                done = Reservation::hold(reservation, run.until_deleted(deleting)) => done?,
+                done = Reservation::hold(reservation, run.measure_and_delete(deleting)) => done?,
                 never = all.follow() => match never {},
             }
         }
@@ -171,13 +171,13 @@ struct Run<'a, T> {
 }
 
 impl Run<'_, LarderTarget> {
-    /// As [`Run::until_deleted`], in exactly-once sessions if the workload has them.
+    /// As [`Run::measure_and_delete`], in exactly-once sessions if the workload has them.
     async fn with_sessions(
         self,
         deleting: impl Future<Output = Result<(), String>>,
     ) -> Result<(Report, Option<i32>), Failure> {
         if !self.options.workload.exactly_once {
-            return self.until_deleted(deleting).await;
+            return self.measure_and_delete(deleting).await;
         }
         let sessions = Sessions::open(self.connections).await?;
         // Close the sessions before deleting the keys: the cluster then refuses writes in flight.
@@ -188,7 +188,7 @@ impl Run<'_, LarderTarget> {
             }
             deleting.await
         };
-        Run { connections: &sessions.connections, ..self }.until_deleted(cleanup).await
+        Run { connections: &sessions.connections, ..self }.measure_and_delete(cleanup).await
     }
 }
 
@@ -204,7 +204,7 @@ impl<'a, T: Target> Run<'a, T> {
     ///
     /// The first signal stops the load, and keeps the report so far. Each further signal abandons
     /// what is running: the rest of the measurement, or the deletion.
-    async fn until_deleted(
+    async fn measure_and_delete(
         self,
         deleting: impl Future<Output = Result<(), String>>,
     ) -> Result<(Report, Option<i32>), Failure> {

@@ -132,7 +132,7 @@ async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let target = Target::new(&child, has_group);
     let (sender, ended) = oneshot::channel();
     std::thread::spawn(move || sender.send(child.wait()));
-    let status = attend(target, ended, signals, stops, &lock, args.ttl).await?;
+    let status = supervise(target, ended, signals, stops, &lock, args.ttl).await?;
     // Ignore a failure: the lock was lost already, or expires after its TTL.
     let _ = lock.unlock().await;
     match (status.code(), status.signal()) {
@@ -150,7 +150,7 @@ fn failed(error: io::Error) -> Failure {
 
 /// Waits until the command exits. Forwards `signals`, suspends the command on `stops` (SIGTSTP),
 /// and terminates it if the lock is lost.
-async fn attend(
+async fn supervise(
     command: Target,
     mut ended: oneshot::Receiver<io::Result<ExitStatus>>,
     mut signals: Signals,
@@ -205,7 +205,7 @@ async fn attend(
     let status = status.map_err(|_| gone())?.map_err(failed)?;
     if ended_by.is_some() || status.signal().is_some() {
         // Terminate the command's remaining descendants before the lock is released.
-        command.end_rest(&guard, ended_by == Some(Signal::TERM)).await;
+        command.end_descendants(&guard, ended_by == Some(Signal::TERM)).await;
     }
     guard.dismiss();
     Ok(status)

@@ -30,7 +30,7 @@ pub(crate) const GRACE: Duration = Duration::from_secs(2);
 /// How often to check whether the command has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Added to the time in each heartbeat, so that a running `larder lock` reacts before the guard.
-const LAST_RESORT: Duration = Duration::from_millis(250);
+const GUARD_DELAY: Duration = Duration::from_millis(250);
 
 /// End the command of a `larder lock` that was killed. `larder lock` starts this itself.
 #[derive(Debug, Clone, Args)]
@@ -64,10 +64,10 @@ impl Target {
         self.all().send(signal);
     }
 
-    fn all(self) -> All {
+    fn all(self) -> ProcessSet {
         match self.is_group {
-            true => All::Group(self.pid),
-            false => All::Processes(once(self.pid).chain(below(self.pid)).collect()),
+            true => ProcessSet::Group(self.pid),
+            false => ProcessSet::Processes(once(self.pid).chain(descendants(self.pid)).collect()),
         }
     }
 
@@ -76,13 +76,13 @@ impl Target {
     ///
     /// Without a process group, this process must be a subreaper. The command's orphans are then
     /// its own descendants, of which only the guard is spared.
-    pub(crate) async fn end_rest(self, guard: &Guard, has_sigterm: bool) {
+    pub(crate) async fn end_descendants(self, guard: &Guard, has_sigterm: bool) {
         let rest = match self.is_group {
-            true => All::Group(self.pid),
+            true => ProcessSet::Group(self.pid),
             false => {
                 let guard = guard.0.as_ref().map(Pid::from_child);
-                let all = below(getpid()).into_iter();
-                All::Processes(all.filter(|pid| Some(*pid) != guard).collect())
+                let all = descendants(getpid()).into_iter();
+                ProcessSet::Processes(all.filter(|pid| Some(*pid) != guard).collect())
             }
         };
         if rest.exist() {
@@ -92,12 +92,12 @@ impl Target {
 }
 
 /// The processes of a command at some moment.
-enum All {
+enum ProcessSet {
     Group(Pid),
     Processes(Vec<Pid>),
 }
 
-impl All {
+impl ProcessSet {
     fn send(&self, signal: Signal) {
         // They may have ended already.
         let _ = match self {
@@ -144,7 +144,7 @@ fn parent(pid: Pid) -> Option<Pid> {
 }
 
 /// All running descendants of a process.
-fn below(pid: Pid) -> Vec<Pid> {
+fn descendants(pid: Pid) -> Vec<Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
     let parents: Vec<_> = pids.filter_map(|pid| Some((pid, parent(pid)?))).collect();
@@ -189,7 +189,7 @@ impl Guard {
 
     /// Sends a heartbeat: the lock is held for this much longer.
     pub(crate) fn held_for(&mut self, time: Duration) {
-        let ms = u64::try_from((time + LAST_RESORT).as_millis()).unwrap_or(u64::MAX);
+        let ms = u64::try_from((time + GUARD_DELAY).as_millis()).unwrap_or(u64::MAX);
         if let Some(pipe) = self.0.as_mut().and_then(|guard| guard.stdin.as_mut()) {
             // A guard that was killed cannot be told.
             let _ = pipe.write_all(&ms.to_le_bytes());

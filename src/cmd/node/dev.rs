@@ -115,7 +115,7 @@ pub async fn run(args: DevArgs, global: &Global) -> Result<(), Failure> {
             signal = stop.received() => return shut_down(nodes, signal).await,
             (index, reason) = nodes.any_ends() => nodes.restart(index, reason).await?,
             () = nodes.ready() => break,
-            () = explain(&args, &nodes) => {}
+            () = explain_slow_start(&args, &nodes) => {}
         }
     }
     announce(&args, &nodes, &dir, keys_dir);
@@ -131,7 +131,7 @@ pub async fn run(args: DevArgs, global: &Global) -> Result<(), Failure> {
         };
         tokio::select! {
             signal = stop.received() => return shut_down(nodes, signal).await,
-            answer = nodes.obey(&line) => answer.iter().for_each(|answer| say(answer)),
+            answer = nodes.execute_line(&line) => answer.iter().for_each(|answer| say(answer)),
         }
     }
 }
@@ -187,7 +187,7 @@ fn keys_dir(global: &Global) -> Option<&Path> {
 }
 
 /// Says what the nodes wait for if they take long, and never returns.
-async fn explain(args: &DevArgs, nodes: &Nodes) {
+async fn explain_slow_start(args: &DevArgs, nodes: &Nodes) {
     sleep(PATIENCE).await;
     for (name, server) in nodes.running() {
         for why in server.view().checks().into_iter().filter_map(|check| check.failing) {

@@ -105,12 +105,12 @@ fn prepare(dir: &Path, owner: Owner) -> Result<bool, (&'static str, io::Error)> 
         // a moment.
         let me = rustix::process::geteuid();
         if stat.st_uid != me.as_raw() {
-            give(&fd, me, Gid::from_raw(stat.st_gid))
+            change_owner(&fd, me, Gid::from_raw(stat.st_gid))
                 .map_err(|error| ("cannot be taken", error))?;
         }
-        close(&fd).map_err(|error| ("cannot be restricted to its owner", error))?;
+        restrict_mode(&fd).map_err(|error| ("cannot be restricted to its owner", error))?;
     }
-    give(&fd, Uid::from_raw(owner.uid), Gid::from_raw(owner.gid))
+    change_owner(&fd, Uid::from_raw(owner.uid), Gid::from_raw(owner.gid))
         .map_err(|error| ("cannot be given to its owner", error))?;
     Ok(true)
 }
@@ -138,12 +138,12 @@ fn open(dir: &Path) -> io::Result<OwnedFd> {
     })
 }
 
-fn give(fd: &OwnedFd, uid: Uid, gid: Gid) -> io::Result<()> {
+fn change_owner(fd: &OwnedFd, uid: Uid, gid: Gid) -> io::Result<()> {
     Ok(chownat(fd, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?)
 }
 
 /// Uses /proc, because a descriptor without read permission cannot change the mode.
-fn close(fd: &OwnedFd) -> io::Result<()> {
+fn restrict_mode(fd: &OwnedFd) -> io::Result<()> {
     fs::set_permissions(format!("/proc/self/fd/{}", fd.as_raw_fd()), Permissions::from_mode(MODE))
 }
 

@@ -26,7 +26,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::{
-    decision::{Decision, Known, decide, ordinal},
+    decision::{Decision, DesiredPods, decide, ordinal},
     quorum::Quorum,
 };
 use super::own;
@@ -112,7 +112,7 @@ impl Limits {
 
 /// The longest wait for the other voters if the Kubernetes API does not tell how many pods are
 /// desired. The other pods may all be stopping for good.
-const MAX_GUESS: Duration = Duration::from_secs(50);
+const MAX_WAIT_WITHOUT_API: Duration = Duration::from_secs(50);
 /// How often a waiting pod looks at the other nodes.
 const ROUND: Duration = Duration::from_secs(1);
 /// How often it reads the desired number of pods again, and says that it waits.
@@ -193,7 +193,8 @@ impl Hook {
     /// voters have a quorum without this node, or the time limit has passed.
     async fn decide(&self, begun: Instant, limits: Limits) -> (Decision, String) {
         let mut known = self.known(limits.question).await;
-        let end = begun + if known.is_current() { limits.all } else { limits.all.min(MAX_GUESS) };
+        let end = begun
+            + if known.is_current() { limits.all } else { limits.all.min(MAX_WAIT_WITHOUT_API) };
         let (mut decision, mut why) = self.decided(&known);
         let mut quorum = Quorum::new(&self.client, &self.endpoint);
         let mut reminded_at: Option<Instant> = None;
@@ -228,7 +229,7 @@ impl Hook {
     }
 
     /// Makes the decision, and prints it with its reason.
-    fn decided(&self, known: &Known) -> (Decision, String) {
+    fn decided(&self, known: &DesiredPods) -> (Decision, String) {
         let (decision, why) = decide(&self.ordinal, known);
         self.note(&format!("{}: {why}", decision.as_str()));
         (decision, why)
@@ -236,9 +237,11 @@ impl Hook {
 
     /// Reads the desired number of pods. A failed request to the API server is repeated for as long
     /// as `patience`.
-    async fn known(&self, patience: Duration) -> Known {
+    async fn known(&self, patience: Duration) -> DesiredPods {
         match &self.statefulset {
-            Some(name) => Known::Api(Api::new(name.clone()).patient(patience).desired().await),
+            Some(name) => {
+                DesiredPods::Api(Api::new(name.clone()).patient(patience).desired().await)
+            }
             None => decision::from_file(self.scale_file.as_ref()),
         }
     }

@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// How long the end of the process waits for the collector.
-const LAST_SPANS: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most bytes that are read of the collector's response.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
@@ -76,7 +76,7 @@ pub(crate) fn start_with_log(level: &str, format: LogFormat) -> Result<()> {
 pub(crate) fn finish() {
     if let Some(provider) = PROVIDER.get() {
         // The exporter has logged its failure.
-        drop(provider.shutdown_with_timeout(LAST_SPANS));
+        drop(provider.shutdown_with_timeout(FLUSH_TIMEOUT));
     }
 }
 

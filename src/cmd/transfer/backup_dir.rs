@@ -38,7 +38,8 @@ pub(super) async fn write(
     let head = state.head.clone();
     let progress = Progress::new(printer, Unit::Keys, Some(head.keys), 0);
     let (decoder, failure) = (Decoder::default(), None);
-    let mut out = Verified { target: &mut target, decoder, progress, keys: 0, bytes: 0, failure };
+    let mut out =
+        VerifyingWriter { target: &mut target, decoder, progress, keys: 0, bytes: 0, failure };
     let written = state.write(&mut out, |_| {});
     out.failure.map_or(Ok(()), Err)?;
     written?;
@@ -67,7 +68,7 @@ fn broken(error: BackupError) -> Failure {
 }
 
 /// A writer that passes a backup to the target, and decodes it to verify it and to count its keys.
-struct Verified<'a> {
+struct VerifyingWriter<'a> {
     target: &'a mut Target,
     decoder: Decoder,
     progress: Progress,
@@ -77,7 +78,7 @@ struct Verified<'a> {
     failure: Option<Failure>,
 }
 
-impl Verified<'_> {
+impl VerifyingWriter<'_> {
     fn push(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.target.write(bytes)?;
         self.decoder.push(bytes);
@@ -92,7 +93,7 @@ impl Verified<'_> {
     }
 }
 
-impl Write for Verified<'_> {
+impl Write for VerifyingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.failure = self.push(bytes).err();
         self.failure.is_none().then_some(bytes.len()).ok_or(io::ErrorKind::Other.into())

@@ -115,7 +115,7 @@ impl Target {
                 let finish = || {
                     file.finish()?;
                     fs::rename(&*temporary, &*path)?;
-                    durable_name(File::open(directory(path))?.sync_all())
+                    ignore_unsupported(File::open(directory(path))?.sync_all())
                 };
                 finish().map_err(|error| failed(path, error))?;
                 Ok(Some(std::mem::take(path)))
@@ -156,7 +156,7 @@ pub(super) fn finished_backups(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Ignores the error of a filesystem that cannot sync a directory, such as a Windows share.
-fn durable_name(synced: io::Result<()>) -> io::Result<()> {
+fn ignore_unsupported(synced: io::Result<()>) -> io::Result<()> {
     match synced {
         Err(error)
             if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) =>
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_cannot_be_synced_still_has_the_backup() {
-        let error = |errno: Errno| durable_name(Err(errno.into()));
+        let error = |errno: Errno| ignore_unsupported(Err(errno.into()));
         assert!(error(Errno::INVAL).is_ok() && error(Errno::OPNOTSUPP).is_ok());
         assert!(error(Errno::IO).is_err() && error(Errno::NOSPC).is_err());
     }

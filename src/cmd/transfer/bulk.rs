@@ -140,7 +140,7 @@ pub(crate) struct Bulk {
     flights: BTreeMap<u64, Flight>,
     sent_batches: u64,
     /// The keys of `flights`.
-    busy: HashSet<Bytes>,
+    keys_in_flight: HashSet<Bytes>,
     /// See [`Bulk::mark`].
     mark: Position,
     /// The position before the first key that was refused or did not fit.
@@ -167,7 +167,7 @@ impl Bulk {
             tasks: JoinSet::new(),
             flights: BTreeMap::new(),
             sent_batches: 0,
-            busy: HashSet::new(),
+            keys_in_flight: HashSet::new(),
             mark: Position::default(),
             gap: None,
             counts: BulkCounts::default(),
@@ -290,7 +290,7 @@ impl Bulk {
 
     /// Whether a write to this key is under way.
     pub(crate) fn is_busy(&self, key: &[u8]) -> bool {
-        self.busy.contains(key) || self.batch.indexes.contains_key(key)
+        self.keys_in_flight.contains(key) || self.batch.indexes.contains_key(key)
     }
 
     /// Whether the value with this version is one of those that were written.
@@ -344,7 +344,7 @@ impl Bulk {
     async fn send(&mut self) -> Result<(), ClientError> {
         let Some(begin) = self.batch.begin else { return Ok(()) };
         self.wait_until(Self::may_send).await?;
-        if !self.room.spend(&self.batch.keys).await {
+        if !self.room.spend_allowance(&self.batch.keys).await {
             // The keys may not fit. The cluster's usage is exact only while no write is in flight.
             self.wait_until(|bulk| bulk.flights.is_empty()).await?;
             let fits = self.room.admit(&self.batch.keys, self.options.replace).await?;
@@ -360,7 +360,7 @@ impl Bulk {
         }
         let Batch { keys, bytes, .. } = mem::take(&mut self.batch);
         let names: Vec<_> = keys.iter().map(|one| one.key.clone()).collect();
-        self.busy.extend(names.iter().cloned());
+        self.keys_in_flight.extend(names.iter().cloned());
         let (number, sender, replace) =
             (self.sent_batches, self.sender.clone(), self.options.replace);
         self.sent_batches += 1;
@@ -373,7 +373,7 @@ impl Bulk {
     fn may_send(&self) -> bool {
         self.flights.len() < self.options.in_flight
             && self.bytes_in_flight() + self.batch.bytes <= IN_FLIGHT_BYTES
-            && !self.batch.keys.iter().any(|one| self.busy.contains(&one.key))
+            && !self.batch.keys.iter().any(|one| self.keys_in_flight.contains(&one.key))
     }
 
     fn bytes_in_flight(&self) -> usize {
@@ -402,7 +402,7 @@ impl Bulk {
             self.record(result, begin).await?;
         }
         for key in self.flights.remove(&number).into_iter().flat_map(|flight| flight.keys) {
-            self.busy.remove(&key);
+            self.keys_in_flight.remove(&key);
         }
         Ok(())
     }
@@ -426,7 +426,7 @@ impl Bulk {
                 self.gap = Some(self.gap.map_or(begin, |gap| gap.min(begin)));
                 // `Some` if the key itself is at fault, and `None` if the keyspace is full.
                 let own_cause = match error.is_no_room() {
-                    true => self.room.excess(&key, size).await?,
+                    true => self.room.why_too_large(&key, size).await?,
                     false => Some(error.to_string()),
                 };
                 let keyspace = Arc::clone(&self.keyspace);

@@ -89,7 +89,10 @@ pub(crate) async fn cluster_identity(client: &Client) -> Result<String, ClientEr
 }
 
 /// The first keyspace that no longer has its key of `keys`.
-async fn emptied(client: &Client, keys: &LastKeys) -> Result<Option<String>, ClientError> {
+async fn first_emptied_keyspace(
+    client: &Client,
+    keys: &LastKeys,
+) -> Result<Option<String>, ClientError> {
     for (keyspace, key) in keys {
         let is_gone = match exists(&client.keyspace(keyspace), &key.clone().into()).await {
             Err(error) if error.is_no_keyspace() => true,
@@ -152,7 +155,7 @@ impl Checkpoint {
     ) -> Result<Option<Position>, ClientError> {
         let why = match self.read() {
             Ok(None) => return Ok(None),
-            Ok(Some(record)) => match emptied(client, &record.last_keys).await? {
+            Ok(Some(record)) => match first_emptied_keyspace(client, &record.last_keys).await? {
                 Some(keyspace) => format!("the keyspace {keyspace} may have lost keys of that run"),
                 None => {
                     self.last_keys = record.last_keys;

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The TTL of the temporary key. Each write of elements renews it.
-const PATIENCE: Duration = Duration::from_secs(60 * 60);
+const TEMPORARY_TTL: Duration = Duration::from_secs(60 * 60);
 
 /// A request is sent once its elements reach this size. One more element still fits below the
 /// limits of a request.
@@ -78,7 +78,7 @@ fn temporary_key(target: &[u8]) -> Bytes {
 /// The TTL of a hash's field, if it may end while the hash gathers.
 fn short_ttl(kind: ElementsType, element: &Element) -> Option<Duration> {
     let ttl = Duration::try_from_secs_f64(element.score / 1000.0).ok()?;
-    (kind == ElementsType::Hash && !ttl.is_zero() && ttl < PATIENCE).then_some(ttl)
+    (kind == ElementsType::Hash && !ttl.is_zero() && ttl < TEMPORARY_TTL).then_some(ttl)
 }
 
 fn prefix_denied() -> ClientError {
@@ -126,7 +126,7 @@ impl Gathering {
         if exists
             && !is_denied
             && options.deletes_first
-            && room.fits_only_instead(&target, size(&first.value)).await?
+            && room.fits_only_after_delete(&target, size(&first.value)).await?
         {
             client.delete(target.clone()).await?;
         }
@@ -179,7 +179,7 @@ impl Gathering {
         };
         if self.needs_both
             && matches!(&outcome, KeyOutcome::Refused(error) if error.is_no_room())
-            && room.excess(&self.target, self.size).await?.is_none()
+            && room.why_too_large(&self.target, self.size).await?.is_none()
         {
             outcome = KeyOutcome::Refused(ClientError::Invalid(
                 "the key keeps its value, because a large collection needs memory beside the one \
@@ -214,11 +214,11 @@ impl Gathering {
         let ttls = elements.iter().filter_map(|element| short_ttl(kind, element));
         self.field_expiries.extend(ttls.map(|ttl| now + ttl));
         if is_first {
-            let options = SetOptions { ttl: PATIENCE.into(), ..SetOptions::default() };
+            let options = SetOptions { ttl: TEMPORARY_TTL.into(), ..SetOptions::default() };
             self.sender.once.set_elements(key, self.kind, elements, options).await?;
         } else {
             self.sender.once.edit(key.clone(), self.kind, Edit::Add(elements)).await?;
-            self.sender.once.touch(key, PATIENCE).await?;
+            self.sender.once.touch(key, TEMPORARY_TTL).await?;
         }
         Ok(())
     }
@@ -231,7 +231,7 @@ impl Gathering {
     ) -> Result<KeyOutcome, ClientError> {
         let counted = room.counted(&self.target, self.size).await;
         room.reserve(&self.key, counted.saturating_sub(self.reserved)).await?;
-        self.make_sure_of_all().await?;
+        self.check_element_count().await?;
         let begun = Instant::now();
         let ttl = self.expiry.ttl(begun);
         let change = match ttl {
@@ -277,7 +277,7 @@ impl Gathering {
 
     /// Fails unless the temporary key has all written elements, except for expired fields. An
     /// eviction or a duplicate element lowers the count.
-    async fn make_sure_of_all(&self) -> Result<(), ClientError> {
+    async fn check_element_count(&self) -> Result<(), ClientError> {
         let all = Look::Count(Part::ALL);
         let found = self.sender.once.look(self.key.clone(), self.kind, all).await?.number;
         let expected = self.written - self.expired_fields()..=self.written;

@@ -265,7 +265,7 @@ pub(crate) async fn run(
         }
     }
     for database in to_copy {
-        failures.extend(own_failure(import.copy(database).await)?);
+        failures.extend(job_failure(import.copy(database).await)?);
     }
     // A full keyspace sorts last, and so decides the exit code.
     failures.sort_by_key(is_full);
@@ -284,7 +284,7 @@ fn is_full(failure: &Failure) -> bool {
 ///
 /// # Errors
 /// Any other failure.
-fn own_failure(result: Result<(), Failure>) -> Result<Option<Failure>, Failure> {
+fn job_failure(result: Result<(), Failure>) -> Result<Option<Failure>, Failure> {
     match result {
         Err(own) if is_full(&own) || matches!(own, Failure::Unmet { .. }) => Ok(Some(own)),
         other => other.map(|()| None),
@@ -399,7 +399,7 @@ impl<'a> Import<'a> {
         }
         let (primaries, mut target) = (job.source.connect().await?, job.target());
         let mut transfer = job.transfer(primaries, &mut target, self.forecast.as_mut());
-        let full = own_failure(transfer.everything(None).await.map_err(Failure::from))?;
+        let full = job_failure(transfer.compare_all(None).await.map_err(Failure::from))?;
         transfer.progress = None;
         transfer.collect_results();
         let report = transfer.report;
@@ -421,7 +421,7 @@ impl<'a> Import<'a> {
                 self.printer.note(&job.heading());
             }
             let concluded = report.and_then(|report| self.conclude(job, &report, warning, None));
-            failures.extend(own_failure(concluded)?);
+            failures.extend(job_failure(concluded)?);
         }
         Ok(failures)
     }

@@ -38,7 +38,7 @@ impl InputProgress {
     /// Notes that all keys before a position were given to `bulk`.
     pub(super) fn advance(&mut self, bulk: &mut Bulk, read: Position) {
         bulk.mark(read);
-        self.name_refused(bulk);
+        self.report_refused(bulk);
         self.display.set(read.offset, format!("{} written", count(bulk.counts().written, "key")));
         if self.saved.elapsed() >= CHECKPOINT_PERIOD {
             self.save(bulk.position(), bulk.last_keys());
@@ -47,7 +47,7 @@ impl InputProgress {
 
     /// Removes the checkpoint if the run is complete, and updates it otherwise.
     pub(super) fn end(&mut self, bulk: &mut Bulk, is_complete: bool) {
-        self.name_refused(bulk);
+        self.report_refused(bulk);
         let position = if is_complete { Position::default() } else { bulk.position() };
         self.save(position, bulk.last_keys());
     }
@@ -65,7 +65,7 @@ impl InputProgress {
         self.refused
     }
 
-    fn name_refused(&mut self, bulk: &mut Bulk) {
+    fn report_refused(&mut self, bulk: &mut Bulk) {
         for one in bulk.take_refused() {
             let RefusedKey { keyspace, key, why, .. } = &one;
             self.display.note(&format!("skipped {} of the keyspace {keyspace}: {why}", shown(key)));

@@ -139,7 +139,7 @@ pub(crate) async fn run(
         raise_revision(client, &head).await?;
     }
     let cluster_id = cluster_identity(client).await?;
-    let now_ms = date(client).await?.max(head.date_ms);
+    let now_ms = cluster_date_ms(client).await?.max(head.date_ms);
     let now = (Instant::now(), now_ms);
     restore_settings::apply(client, printer, &head, &targets, args.keyspace.is_empty()).await?;
     let mut checkpoint = source.file().map(|file| {
@@ -234,7 +234,7 @@ fn targets(head: &Head, selected: &[Selected]) -> Result<Vec<Option<Arc<str>>>, 
 /// The date by the cluster's clocks, in milliseconds since 1970. It comes from the head of a backup
 /// without keys. This host's clock counts only if the cluster's release cannot make backups, or the
 /// token is not an administrator's.
-async fn date(client: &Client) -> Result<i64, Failure> {
+async fn cluster_date_ms(client: &Client) -> Result<i64, Failure> {
     let mut backup = match client.backup(true).await {
         Err(ClientError::Refused(refusal))
             if matches!(refusal.code, Code::Unimplemented | Code::PermissionDenied) =>
@@ -305,7 +305,7 @@ impl Restore<'_> {
             let continues = matches!(key.value, BackupValue::Elements { continues: true, .. });
             let is_selected = key.key.starts_with(self.args.prefix.as_bytes());
             let bytes = length(&key);
-            match is_selected.then(|| self.current(key)).flatten() {
+            match is_selected.then(|| self.convert_key(key)).flatten() {
                 Some(key) => {
                     let written = self.bulk.write(&target, key, continues).await;
                     written.map_err(|error| self.stopped(error))?;
@@ -324,7 +324,7 @@ impl Restore<'_> {
     }
 
     /// The key as it is to be written; `None` if it has expired since the backup.
-    fn current(&self, BackupKey { key, value, expires }: BackupKey) -> Option<BulkKey> {
+    fn convert_key(&self, BackupKey { key, value, expires }: BackupKey) -> Option<BulkKey> {
         let (now, now_ms) = self.now;
         let expiry = match expires {
             None => Expiry::Never,

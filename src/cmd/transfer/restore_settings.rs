@@ -55,7 +55,7 @@ pub(crate) async fn apply(
     let several = client.has_several_shards().await?;
     if whole && is_empty && head.cap_bytes > 0 && client.limits().await?.cap_bytes == 0 {
         let shards = if several { client.shards().await?.shards.len() } else { 1 };
-        let cap_bytes = cap_of_each(head, shards);
+        let cap_bytes = total_cap_per_shard(head, shards);
         client.set_limits(cap_bytes, false).await.map_err(|cause| {
             let again = "set the max memory (larder limits set), and run the same command again";
             stopped("cannot set the max memory of the cluster", cause, again)
@@ -77,7 +77,7 @@ pub(crate) async fn apply(
             let all = if several { client.shards().await?.shards } else { Vec::new() };
             let shards = if several { candidates(&all, saved) } else { vec![0] };
             let active = if spreads { all.iter().filter(|one| !one.draining).count() } else { 1 };
-            let cap_bytes = cap_of(saved, active);
+            let cap_bytes = keyspace_cap(saved, active);
             let options = KeyspaceOptions { cap_bytes, policy: policy(saved)? };
             let shard = create(client, name, options, &shards).await?.filter(|_| several);
             let place = shard.map(|shard| format!(" on shard {shard}")).unwrap_or_default();
@@ -157,7 +157,7 @@ async fn adopt(
     database: &Keyspace,
     saved: &KeyspaceHead,
 ) -> Result<(), Failure> {
-    let (name, cap_bytes, wanted) = (&database.name, cap_of(saved, 1), policy(saved)?);
+    let (name, cap_bytes, wanted) = (&database.name, keyspace_cap(saved, 1), policy(saved)?);
     if cap_bytes > 0 && database.bytes > cap_bytes {
         return Ok(());
     }
@@ -273,7 +273,7 @@ fn policy(saved: &KeyspaceHead) -> Result<Policy, Failure> {
 
 /// The total max memory for each shard, in a cluster of `shards` shards. A shard that stands for
 /// several of the backup's shards needs the max memory of all of them.
-fn cap_of_each(head: &Head, shards: usize) -> u64 {
+fn total_cap_per_shard(head: &Head, shards: usize) -> u64 {
     let used = |saved: &KeyspaceHead| (u64::from(saved.shard) + 1).max(saved.spread_over.into());
     let used = head.keyspaces.iter().map(used).max().unwrap_or(1);
     head.cap_bytes.saturating_mul(used.div_ceil(shards.max(1) as u64))
@@ -281,7 +281,7 @@ fn cap_of_each(head: &Head, shards: usize) -> u64 {
 
 /// The max memory of a keyspace that will lie on `shards` shards. The limit applies on each shard,
 /// so it grows if there are fewer shards than before.
-fn cap_of(saved: &KeyspaceHead, shards: usize) -> u64 {
+fn keyspace_cap(saved: &KeyspaceHead, shards: usize) -> u64 {
     let before = u64::from(saved.spread_over.max(1));
     saved.cap_bytes.saturating_mul(before.div_ceil(shards.max(1) as u64))
 }
@@ -298,7 +298,7 @@ fn candidates(shards: &[Shard], saved: &KeyspaceHead) -> Vec<u32> {
     order.sort_by_key(|shard| {
         let room = shard.available_bytes.unwrap_or(u64::MAX);
         let is_own = own.is_some_and(|own| own.number == shard.number);
-        (!shard.answers || shard.draining, room < cap_of(saved, 1), !is_own, Reverse(room))
+        (!shard.answers || shard.draining, room < keyspace_cap(saved, 1), !is_own, Reverse(room))
     });
     order.into_iter().map(|shard| shard.number).collect()
 }
@@ -364,10 +364,16 @@ mod tests {
     fn fewer_shards_get_a_larger_cap() {
         let keyspaces = [0, 2].map(|shard| KeyspaceHead { shard, ..KeyspaceHead::default() });
         let head = Head { cap_bytes: 100, keyspaces: keyspaces.into(), ..Head::default() };
-        assert_eq!([1, 2, 3, 4].map(|shards| cap_of_each(&head, shards)), [300, 200, 100, 100]);
+        assert_eq!(
+            [1, 2, 3, 4].map(|shards| total_cap_per_shard(&head, shards)),
+            [300, 200, 100, 100]
+        );
         let spread = KeyspaceHead { spread_over: 3, cap_bytes: 10, ..KeyspaceHead::default() };
-        assert_eq!([1, 2, 3, 4].map(|shards| cap_of(&spread, shards)), [30, 20, 10, 10]);
+        assert_eq!([1, 2, 3, 4].map(|shards| keyspace_cap(&spread, shards)), [30, 20, 10, 10]);
         let head = Head { keyspaces: vec![spread], ..head };
-        assert_eq!([1, 2, 3, 4].map(|shards| cap_of_each(&head, shards)), [300, 200, 100, 100]);
+        assert_eq!(
+            [1, 2, 3, 4].map(|shards| total_cap_per_shard(&head, shards)),
+            [300, 200, 100, 100]
+        );
     }
 }

@@ -59,7 +59,7 @@ impl Room {
 
     /// Deducts these keys from the allowance. Returns false if it does not cover them: then
     /// [`Self::admit`] must decide.
-    pub(super) async fn spend(&mut self, keys: &[BulkKey]) -> bool {
+    pub(super) async fn spend_allowance(&mut self, keys: &[BulkKey]) -> bool {
         if self.may_evict {
             return true;
         }
@@ -74,12 +74,12 @@ impl Room {
         keys: &[BulkKey],
         replace: bool,
     ) -> Result<Vec<bool>, ClientError> {
-        let (level, mut capacity) = (self.level().await, self.ask().await?);
+        let (level, mut capacity) = (self.level().await, self.fetch_capacity().await?);
         let sizes = || keys.iter().map(|one| (&one.key, size(&one.value).counted(&one.key, level)));
         // First assume that all keys are new. A keyspace that does not evict refuses keys itself.
         let mut if_new = capacity.clone();
         if !capacity.evicts || sizes().all(|(key, bytes)| if_new.take(key, bytes, 0)) {
-            self.remember(if_new);
+            self.set_capacity(if_new);
             return Ok(vec![true; keys.len()]);
         }
         // The keyspace is nearly full, so find out how many bytes each write frees.
@@ -95,7 +95,7 @@ impl Room {
         let freed: Vec<u64> = stream::iter(freed).buffered(at_once).try_collect().await?;
         let fits = sizes().zip(freed).map(|((key, bytes), freed)| capacity.take(key, bytes, freed));
         let fits = fits.collect();
-        self.remember(capacity);
+        self.set_capacity(capacity);
         Ok(fits)
     }
 
@@ -107,19 +107,19 @@ impl Room {
         if self.may_evict || self.deduct(growth) {
             return Ok(());
         }
-        let mut capacity = self.ask().await?;
+        let mut capacity = self.fetch_capacity().await?;
         let fits = !capacity.evicts || capacity.take(key, growth, 0);
-        self.remember(capacity);
+        self.set_capacity(capacity);
         if fits { Ok(()) } else { Err(self.no_room(key)) }
     }
 
     /// Whether a value fits only once the key's present value is gone.
-    pub(super) async fn fits_only_instead(
+    pub(super) async fn fits_only_after_delete(
         &mut self,
         key: &Bytes,
         size: ValueSize,
     ) -> Result<bool, ClientError> {
-        let (level, mut capacity) = (self.level().await, self.ask().await?);
+        let (level, mut capacity) = (self.level().await, self.fetch_capacity().await?);
         let needed = size.counted(key, level);
         self.forget();
         Ok(!capacity.take(key, needed, 0)
@@ -127,14 +127,14 @@ impl Room {
     }
 
     /// Why a key would not fit even if the keyspace were empty; `None` if it would.
-    pub(super) async fn excess(
+    pub(super) async fn why_too_large(
         &mut self,
         key: &[u8],
         size: ValueSize,
     ) -> Result<Option<String>, ClientError> {
         let level = self.level().await;
         if self.capacity.is_none() {
-            self.capacity = Some(self.ask().await?);
+            self.capacity = Some(self.fetch_capacity().await?);
         }
         Ok(self.capacity.as_ref().and_then(|capacity| capacity.check(key, size, level).err()))
     }
@@ -170,12 +170,12 @@ impl Room {
     }
 
     /// Asks the cluster. A missing keyspace counts as unlimited, because the write reports it.
-    async fn ask(&self) -> Result<Capacity, ClientError> {
+    async fn fetch_capacity(&self) -> Result<Capacity, ClientError> {
         Ok(Capacity::of(&self.client, &self.keyspace).await?.unwrap_or_default())
     }
 
     /// Stores a capacity, and derives the allowance from it.
-    fn remember(&mut self, capacity: Capacity) {
+    fn set_capacity(&mut self, capacity: Capacity) {
         // The next keys may all go to the fullest shard.
         let least = capacity.shares.iter().map(|share| share.free / 2).min();
         self.allowance = least.filter(|_| capacity.evicts).unwrap_or(u64::MAX);

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The pause before writes are sent again. The client itself has retried before.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The result of each operation of a batch.
 type Results = Vec<Result<BatchOutcome, ClientError>>;
@@ -196,10 +196,10 @@ async fn send_until_known(
     loop {
         let is_open = |at: &usize| results[*at].as_ref().is_err_and(may_be_sent_again);
         let open: Vec<_> = (0..results.len()).filter(is_open).collect();
-        if open.is_empty() || Instant::now() + AGAIN >= until {
+        if open.is_empty() || Instant::now() + RETRY_PAUSE >= until {
             return Ok(results);
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_PAUSE).await;
         let again = attempt(client, open.iter().map(|at| writes[*at].clone()).collect()).await?;
         open.into_iter().zip(again).for_each(|(at, result)| results[at] = result);
     }

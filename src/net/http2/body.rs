@@ -40,11 +40,7 @@ enum Source {
     /// Most requests arrive with their headers, and need no allocation.
     Complete(Inbox),
     /// More frames may arrive. The connection shares the inbox, to move small frames into it.
-    Open {
-        inbox: Arc<Mutex<Inbox>>,
-        id: u32,
-        bodies: OpenBodies,
-    },
+    Open { inbox: Arc<Mutex<Inbox>>, id: u32, bodies: OpenBodies },
 }
 
 impl RequestBody {

@@ -55,11 +55,11 @@ const BULK_BYTES: usize = 32 * 1024;
 /// smaller one would cost too many round trips.
 const LONG_BYTES: usize = 8 * BULK_BYTES;
 /// All grants of a port together take at most the free memory divided by this number.
-const FREE_PART: u64 = 4;
+const FREE_MEMORY_DIVISOR: u64 = 4;
 /// The most queue grants of one connection.
 const MOST_QUEUE_GRANTS: u32 = 5;
 /// For how long windows stay small after a request was paused or refused.
-const CALM: Duration = Duration::from_secs(1);
+const COOLDOWN: Duration = Duration::from_secs(1);
 
 fn is_crowded(connection: &Connection) -> bool {
     !memory::has_room_for(connection.port_connections() as u64 * CROWDED_BYTES)
@@ -78,7 +78,7 @@ impl Grants {
     fn take(&self) -> Option<Grant> {
         let count: &Grant = &self.0;
         let bytes = Arc::strong_count(count) as u64 * u64::from(CONNECTION_BYTES);
-        memory::has_room_for(bytes * FREE_PART).then(|| Arc::clone(count))
+        memory::has_room_for(bytes * FREE_MEMORY_DIVISOR).then(|| Arc::clone(count))
     }
 }
 
@@ -101,7 +101,7 @@ struct Streams {
     paused: u32,
     /// When a pause last ended.
     resumed: Option<Instant>,
-    /// When a request was last refused for overload, until `CALM` has passed.
+    /// When a request was last refused for overload, until `COOLDOWN` has passed.
     refused: Option<Instant>,
     /// Wakes the connection's task, which then adjusts the windows.
     connection: Option<Waker>,
@@ -237,8 +237,8 @@ impl Windows {
             let missing = self.queue_grants.len()..needed as usize;
             self.queue_grants.extend(missing.map_while(|_| self.grants.take()));
         }
-        streams.refused.take_if(|at| at.elapsed() >= CALM);
-        let is_calm = || needed == 0 && streams.resumed.is_none_or(|at| at.elapsed() >= CALM);
+        streams.refused.take_if(|at| at.elapsed() >= COOLDOWN);
+        let is_calm = || needed == 0 && streams.resumed.is_none_or(|at| at.elapsed() >= COOLDOWN);
         if streams.refused.is_some() || needed as usize > self.queue_grants.len() {
             self.is_wide = false;
         } else if streams.wants_wide && (self.is_wide || is_calm()) {
@@ -329,7 +329,7 @@ mod tests {
         demand.change(|streams| streams.long = 1);
         assert_eq!(choose(&mut windows), NARROW_BYTES);
         demand.change(|streams| streams.long = 0);
-        tokio::time::advance(CALM).await;
+        tokio::time::advance(COOLDOWN).await;
         assert_eq!(choose(&mut windows), NARROW_BYTES);
         windows.is_crowded = true;
         assert_eq!(choose(&mut windows), LEAST_BYTES);

@@ -31,7 +31,7 @@ pub(crate) struct Date(Mutex<Option<i64>>);
 
 /// The offset to use after measuring `found`: 0 or else the `known` offset, if either is within the
 /// tolerance of `found`. Otherwise `found`.
-fn steady(known: i64, found: i64) -> i64 {
+fn stable_offset(known: i64, found: i64) -> i64 {
     match found {
         found if found.saturating_abs() < TOLERANCE_MS => 0,
         found if found.saturating_sub(known).saturating_abs() < TOLERANCE_MS => known,
@@ -41,7 +41,7 @@ fn steady(known: i64, found: i64) -> i64 {
 
 /// How far the date was ahead of the replicated clock when a node wrote this record.
 pub(in crate::raft) fn recorded_ahead_ms(record: &ClockRecord) -> i64 {
-    steady(0, record.wall.0.saturating_sub(record.clock.0))
+    stable_offset(0, record.wall.0.saturating_sub(record.clock.0))
 }
 
 /// The median offset of the members' wall clocks from the replicated clock, in milliseconds. Only
@@ -57,7 +57,7 @@ impl SlewedClock {
     /// How far the date is ahead of the replicated clock, in milliseconds.
     pub fn date_ahead_ms(&self) -> i64 {
         let known = *self.date.0.lock();
-        known.unwrap_or_else(|| steady(0, self.wall().0.saturating_sub(self.reckoned().0)))
+        known.unwrap_or_else(|| stable_offset(0, self.wall().0.saturating_sub(self.reckoned().0)))
     }
 
     /// Records the offset that the leader reports.
@@ -69,7 +69,7 @@ impl SlewedClock {
     pub(crate) fn compare_date(&self, members: &[ClockSample]) {
         let Some(found) = median_ahead(members) else { return };
         let known = self.date_ahead_ms();
-        let ahead_ms = steady(known, found);
+        let ahead_ms = stable_offset(known, found);
         debug_assert!(
             ahead_ms.abs_diff(found) < TOLERANCE_MS.unsigned_abs(),
             "the date strays from the median of the wall clocks"
@@ -95,9 +95,18 @@ mod tests {
 
     #[test]
     fn small_differences_change_nothing() {
-        assert_eq!([0, 5, -999, 1000, -5000].map(|found| steady(0, found)), [0, 0, 0, 1000, -5000]);
-        assert_eq!([4001, 5999, 6000, 900].map(|found| steady(5000, found)), [5000, 5000, 6000, 0]);
-        assert_eq!([i64::MIN, i64::MAX].map(|found| steady(-1, found)), [i64::MIN, i64::MAX]);
+        assert_eq!(
+            [0, 5, -999, 1000, -5000].map(|found| stable_offset(0, found)),
+            [0, 0, 0, 1000, -5000]
+        );
+        assert_eq!(
+            [4001, 5999, 6000, 900].map(|found| stable_offset(5000, found)),
+            [5000, 5000, 6000, 0]
+        );
+        assert_eq!(
+            [i64::MIN, i64::MAX].map(|found| stable_offset(-1, found)),
+            [i64::MIN, i64::MAX]
+        );
     }
 
     #[test]

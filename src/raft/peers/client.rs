@@ -42,7 +42,7 @@ use crate::{
         },
         replication::{
             leader_runs::{NumberedTxn, TxnResult},
-            network::answered_by,
+            network::check_sender,
         },
     },
     state::{self, Applied, WriteNumber},
@@ -98,7 +98,7 @@ impl<'a> MemberClient<'a> {
     /// Asks the member for its term.
     pub(crate) async fn term(&self, deadline: Instant) -> Result<Witness> {
         let answer = self.confirm(pb::TermRequest { header: self.header() }, deadline).await?;
-        answered_by(self.peers, self.to.id, answer.from)
+        check_sender(self.peers, self.to.id, answer.from)
             .map_err(|error| Error::Unavailable(error.to_string()))?;
         Ok(Witness { member: self.to.id, term: answer.term })
     }
@@ -119,7 +119,7 @@ impl<'a> MemberClient<'a> {
         let request =
             pb::ReadLeaseRequest { header: self.header(), boot_counter: boot, number, returns };
         let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
-        answered_by(self.peers, self.to.id, answer.from)
+        check_sender(self.peers, self.to.id, answer.from)
             .map_err(|error| Error::Unavailable(error.to_string()))?;
         Ok(answer.lease.map(|pb::Lease { term, index, membership, length_us }| Lease {
             term,

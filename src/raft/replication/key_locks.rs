@@ -30,10 +30,10 @@ use crate::{
 };
 
 /// The timeout of a first hold. A node needs some milliseconds to retry.
-const SHORTEST: Duration = Duration::from_millis(50);
+const MIN_HOLD: Duration = Duration::from_millis(50);
 /// The timeout of a hold for a large transaction, and the limit for other holds: after a hold has
 /// timed out, the next one lasts four times as long.
-const LONGEST: Duration = Duration::from_secs(1);
+const MAX_HOLD: Duration = Duration::from_secs(1);
 /// How long a hold is remembered after its timeout.
 const REMEMBERED: Duration = Duration::from_secs(3);
 /// The most timed-out holds that are remembered.
@@ -54,7 +54,7 @@ struct Holds {
     /// The active holds, the oldest first.
     present: Vec<Hold>,
     /// The holds that timed out before their transaction succeeded.
-    given_up: VecDeque<Hold>,
+    timed_out: VecDeque<Hold>,
     /// The number of holds that have ended so far, by success or timeout.
     ended: u64,
 }
@@ -72,7 +72,7 @@ struct Hold {
 
 /// An optimistic transaction in an entry.
 #[derive(Debug)]
-pub(crate) struct Dependent {
+pub(crate) struct RetryableTxn {
     /// The index of its command in the entry.
     place: usize,
     node: u64,
@@ -83,7 +83,7 @@ pub(crate) struct Dependent {
 
 impl KeyLocks {
     /// Ends the holds that have timed out, and then calls `run` under the lock.
-    fn with<T>(&self, run: impl FnOnce(&mut Holds) -> T) -> T {
+    fn with_holds<T>(&self, run: impl FnOnce(&mut Holds) -> T) -> T {
         let mut holds = self.holds.lock();
         holds.give_up(Instant::now());
         let done = run(&mut holds);
@@ -93,8 +93,8 @@ impl KeyLocks {
 
     /// Updates the holds after an entry: a failed transaction begins or extends a hold, and any
     /// other outcome ends it. A postponed transaction has not run, and changes nothing.
-    pub(crate) fn applied(&self, transactions: Vec<Dependent>, outcomes: &[Applied]) {
-        for Dependent { place, node, keys, is_large } in transactions {
+    pub(crate) fn applied(&self, transactions: Vec<RetryableTxn>, outcomes: &[Applied]) {
+        for RetryableTxn { place, node, keys, is_large } in transactions {
             let outcome = outcomes.get(place).map(|applied| &applied.outcome);
             let has_failed = matches!(outcome, Some(Outcome::Txn { succeeded: false, .. }));
             if !has_failed && !self.any.load(Ordering::Relaxed)
@@ -102,17 +102,17 @@ impl KeyLocks {
             {
                 continue;
             }
-            self.with(|holds| {
+            self.with_holds(|holds| {
                 let own = |hold: &Hold| hold.node == node && !hold.keys.is_disjoint(&keys);
                 if !has_failed {
                     return holds.end(own);
                 }
-                let before = holds.given_up.iter().position(own);
-                let before = before.and_then(|at| holds.given_up.remove(at));
+                let before = holds.timed_out.iter().position(own);
+                let before = before.and_then(|at| holds.timed_out.remove(at));
                 let length = match before {
-                    _ if is_large => LONGEST,
-                    Some(hold) => (4 * hold.length).min(LONGEST),
-                    None => SHORTEST,
+                    _ if is_large => MAX_HOLD,
+                    Some(hold) => (4 * hold.length).min(MAX_HOLD),
+                    None => MIN_HOLD,
                 };
                 let until = Instant::now() + length;
                 match holds.present.iter_mut().find(|hold| own(hold)) {
@@ -130,13 +130,13 @@ impl KeyLocks {
 
     /// Whether a command must wait, because it touches a held key. Only an optimistic transaction
     /// of the node with the oldest hold on these keys may pass.
-    pub(crate) fn stop(&self, command: &Bytes) -> bool {
+    pub(crate) fn must_wait(&self, command: &Bytes) -> bool {
         if !self.any.load(Ordering::Relaxed) || !Shortcut::KeyLocks.is_on() {
             return false;
         }
         let Ok(command) = decode_command(command.clone()) else { return false };
         let (keys, node) = (touched_keys(&command), node_of_optimistic(&command));
-        self.with(|holds| {
+        self.with_holds(|holds| {
             let first = holds.present.iter().find(|hold| !hold.keys.is_disjoint(&keys));
             first.is_some_and(|hold| node != Some(hold.node))
         })
@@ -144,12 +144,12 @@ impl KeyLocks {
 
     /// How many holds have ended.
     pub(crate) fn ended(&self) -> u64 {
-        self.with(|holds| holds.ended)
+        self.with_holds(|holds| holds.ended)
     }
 
     /// Waits until a hold may have ended.
     pub(crate) async fn changed(&self) {
-        let next = self.with(|holds| holds.present.iter().map(|hold| hold.until).min());
+        let next = self.with_holds(|holds| holds.present.iter().map(|hold| hold.until).min());
         tokio::select! {
             () = self.changed.notified() => {}
             () = sleep_until(next.unwrap_or_else(Instant::now)) => {}
@@ -163,10 +163,10 @@ impl Holds {
         let (over, present) = self.present.drain(..).partition(|hold| hold.until <= now);
         let over: Vec<Hold> = over;
         (self.present, self.ended) = (present, self.ended + over.len() as u64);
-        self.given_up.extend(over);
-        let surplus = self.given_up.len().saturating_sub(MAX_REMEMBERED);
-        self.given_up.drain(..surplus);
-        self.given_up.retain(|hold| now < hold.until + REMEMBERED);
+        self.timed_out.extend(over);
+        let surplus = self.timed_out.len().saturating_sub(MAX_REMEMBERED);
+        self.timed_out.drain(..surplus);
+        self.timed_out.retain(|hold| now < hold.until + REMEMBERED);
     }
 
     fn end(&mut self, which: impl Fn(&Hold) -> bool) {
@@ -176,7 +176,7 @@ impl Holds {
     }
 }
 
-impl Dependent {
+impl RetryableTxn {
     /// The optimistic transactions among the commands of an entry.
     pub(crate) fn among(commands: &[Command]) -> Vec<Self> {
         let dependent = |(place, command)| {
@@ -261,11 +261,11 @@ mod tests {
     fn apply(held: &KeyLocks, node: u64, key: &str, succeeded: bool) {
         let outcome = Outcome::Txn { succeeded, results: Vec::new() };
         let applied = Applied { revision: 1, clock: UnixMillis(0), outcome };
-        held.applied(Dependent::among(&[write(node, key, true)]), &[applied]);
+        held.applied(RetryableTxn::among(&[write(node, key, true)]), &[applied]);
     }
 
     fn is_stopped(held: &KeyLocks, node: u64, key: &str, is_optimistic: bool) -> bool {
-        held.stop(&encode_command(&write(node, key, is_optimistic)))
+        held.must_wait(&encode_command(&write(node, key, is_optimistic)))
     }
 
     #[test]
@@ -290,7 +290,7 @@ mod tests {
         let held = KeyLocks::default();
         apply(&held, 1, "hot", false);
         let answers = vec![LoggedAnswer { start: 1, number: 2, answer: "reply".into() }];
-        assert!(held.stop(&encode_command(&Command { answers, ..write(1, "hot", true) })));
+        assert!(held.must_wait(&encode_command(&Command { answers, ..write(1, "hot", true) })));
         assert!(!is_stopped(&held, 1, "hot", true));
     }
 
@@ -304,12 +304,12 @@ mod tests {
         // The failure itself is a change.
         held.changed().await;
         assert!(!is_stopped(&held, 2, "hot", false));
-        assert!(begun.elapsed() < 2 * SHORTEST);
+        assert!(begun.elapsed() < 2 * MIN_HOLD);
         // The transaction takes longer than that.
         apply(&held, 1, "hot", false);
-        tokio::time::advance(3 * SHORTEST).await;
+        tokio::time::advance(3 * MIN_HOLD).await;
         assert!(is_stopped(&held, 2, "hot", false));
-        tokio::time::advance(SHORTEST).await;
+        tokio::time::advance(MIN_HOLD).await;
         assert!(!is_stopped(&held, 2, "hot", false));
     }
 }

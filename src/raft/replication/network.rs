@@ -276,14 +276,14 @@ fn call_timeout(option: &RPCOption) -> Duration {
     option.soft_ttl().max(MIN_CALL_TIMEOUT)
 }
 
-fn protocol(error: &convert::Malformed) -> RpcError {
+fn malformed_reply(error: &convert::Malformed) -> RpcError {
     RPCError::Network(NetworkError::new(error))
 }
 
 /// Checks that an answer comes from the incarnation that was asked, and from its latest start. Only
 /// then a vote or an acknowledgement counts: a copy of the member's data directory may run at its
 /// address.
-pub(crate) fn answered_by(
+pub(crate) fn check_sender(
     peers: &Peers,
     target: u64,
     from: Option<pb::Identity>,
@@ -343,7 +343,7 @@ impl Heartbeats {
 
 impl PeerNetwork {
     /// A copy of this network without its stream of heartbeats.
-    fn again(&self) -> Self {
+    fn clone_without_stream(&self) -> Self {
         let (context, name) = (self.context.clone(), self.name.clone());
         Self { context, target: self.target, name, class: self.class, heartbeats: Mutex::default() }
     }
@@ -388,13 +388,13 @@ impl PeerNetwork {
                 self.context.transfers.until_too_far_behind(&matched).await;
             }
         };
-        let answers = self.before(late, client.append(requests)).await?;
+        let answers = self.call_until(late, client.append(requests)).await?;
         let (context, target, name) = (self.context.clone(), self.target, self.name.clone());
         let (mut first, is_heartbeat) = (true, self.class == TrafficClass::Control);
         let answers = answers.map(move |answer| {
             let mut answer = answer.map_err(|status| refused(&context.peers, &name, &status))?;
             if std::mem::take(&mut first) {
-                answered_by(&context.peers, target, answer.from.take())?;
+                check_sender(&context.peers, target, answer.from.take())?;
                 let capabilities = MemberCapabilities {
                     feature_level: answer.feature_level,
                     memory_limit_bytes: answer.memory_limit_bytes,
@@ -410,7 +410,7 @@ impl PeerNetwork {
                 let term = metrics.borrow_watched().current_term;
                 context.state.comparison().compare(term, target, answer.state_hash, answer.digest);
             }
-            let result = convert::append_result_from_pb(answer).map_err(|e| protocol(&e))?;
+            let result = convert::append_result_from_pb(answer).map_err(|e| malformed_reply(&e))?;
             let sent = unanswered.answered(!matches!(result, Err(AppendError::HigherVote(_))));
             debug_assert!(sent.is_some(), "an answer belongs to no request that was counted");
             if let Some(sent) = sent.filter(|_| is_heartbeat) {
@@ -486,10 +486,13 @@ impl PeerNetwork {
                 let sent = requests.try_send(frames.next(request)).is_ok();
                 // Reading the answers opens the stream. So it opens even if that takes longer than
                 // the caller waits for this heartbeat.
-                let (again, unanswered) = (self.again(), frames.unanswered.clone());
+                let (clone_without_stream, unanswered) =
+                    (self.clone_without_stream(), frames.unanswered.clone());
                 let option = option.clone();
                 let opening = async move {
-                    again.open(ReceiverStream::new(queue), unanswered, None, &option).await
+                    clone_without_stream
+                        .open(ReceiverStream::new(queue), unanswered, None, &option)
+                        .await
                 };
                 let answers = stream::once(opening).try_flatten().boxed();
                 *self.heartbeats() = Some(Box::new(Heartbeats { frames, requests, answers }));
@@ -519,7 +522,7 @@ impl PeerNetwork {
     }
 
     /// The client and the message for a vote or a pre-vote. Sends nothing.
-    fn ask_for_vote(
+    fn prepare_vote_call(
         &self,
         request: &VoteRequest<TypeConfig>,
     ) -> Result<(PeerClient<Channel>, pb::VoteRequest), RpcError> {
@@ -528,22 +531,25 @@ impl PeerNetwork {
     }
 
     /// Checks the sender of a vote response, and decodes the response.
-    fn granted(&self, mut answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        answered_by(&self.context.peers, self.target, answer.from.take())?;
-        convert::vote_response_from_pb(answer).map_err(|e| protocol(&e))
+    fn decode_vote_response(
+        &self,
+        mut answer: pb::VoteResponse,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        check_sender(&self.context.peers, self.target, answer.from.take())?;
+        convert::vote_response_from_pb(answer).map_err(|e| malformed_reply(&e))
     }
 
     /// The response to a call, unless the call's timeout passes first.
-    async fn within<T>(
+    async fn call_with_timeout<T>(
         &self,
         option: &RPCOption,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, RpcError> {
-        self.before(sleep(call_timeout(option)), call).await
+        self.call_until(sleep(call_timeout(option)), call).await
     }
 
     /// The response to a call, unless `late` is ready first.
-    async fn before<T>(
+    async fn call_until<T>(
         &self,
         late: impl Future<Output = ()>,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
@@ -631,8 +637,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         // A former leader's campaign releases the voters from their promise, as a transfer does.
         self.end_leases_below(request.vote.leader_id.term).await;
-        let (mut client, message) = self.ask_for_vote(&request)?;
-        self.granted(self.within(&option, client.vote(message)).await?)
+        let (mut client, message) = self.prepare_vote_call(&request)?;
+        self.decode_vote_response(self.call_with_timeout(&option, client.vote(message)).await?)
     }
 
     async fn pre_vote(
@@ -640,8 +646,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let (mut client, message) = self.ask_for_vote(&request)?;
-        self.granted(self.within(&option, client.pre_vote(message)).await?)
+        let (mut client, message) = self.prepare_vote_call(&request)?;
+        self.decode_vote_response(self.call_with_timeout(&option, client.pre_vote(message)).await?)
     }
 
     async fn full_snapshot(
@@ -690,7 +696,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             unreachable(format!("{:?}: {}", status.code(), status.message()))
         })?;
         let answer = answer.into_inner();
-        answered_by(peers, self.target, answer.from)
+        check_sender(peers, self.target, answer.from)
             .map_err(|error| unreachable(error.to_string()))?;
         let vote = convert::vote_from_pb(answer.vote)
             .map_err(|e| StreamingError::Network(NetworkError::new(&e)))?;
@@ -719,7 +725,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             to: *request.to_node_id(),
             last_log: request.last_log_id().map(convert::log_id_to_pb),
         };
-        let answer = self.within(&option, client.timeout_now(message)).await?;
+        let answer = self.call_with_timeout(&option, client.timeout_now(message)).await?;
         if answer.refused.is_empty() {
             Ok(Ok(()))
         } else {

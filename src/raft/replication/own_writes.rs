@@ -48,7 +48,7 @@ type WriteId = (u64, u64);
 
 /// A write in an entry, for which this node may be waiting.
 #[derive(Debug)]
-pub(crate) struct Logged {
+pub(crate) struct LoggedWrite {
     /// The index of its command in the entry.
     place: usize,
     id: WriteId,
@@ -63,11 +63,11 @@ pub(crate) struct OwnWrites {
     start: u64,
     /// The term of the last applied entry.
     term: AtomicU64,
-    under_way: Mutex<UnderWay>,
+    under_way: Mutex<PendingWrites>,
 }
 
 #[derive(Debug, Default)]
-struct UnderWay {
+struct PendingWrites {
     /// The last number that this node has given to a write.
     last: u64,
     /// The term of each pending write, and the sender for its outcome.
@@ -108,7 +108,7 @@ impl OwnWrites {
         Arc::new(Self { start: rand::random(), term, under_way })
     }
 
-    fn lock(&self) -> MutexGuard<'_, UnderWay> {
+    fn lock(&self) -> MutexGuard<'_, PendingWrites> {
         self.under_way.lock()
     }
 
@@ -135,24 +135,24 @@ impl OwnWrites {
         (self.term_from(term) == number.term).then(|| self.watch(&mut under_way, number))
     }
 
-    fn watch(self: &Arc<Self>, under_way: &mut UnderWay, number: WriteNumber) -> OwnWrite {
+    fn watch(self: &Arc<Self>, under_way: &mut PendingWrites, number: WriteNumber) -> OwnWrite {
         let (sender, outcome_in_log) = oneshot::channel();
         under_way.by_number.insert((number.start, number.number), (number.term, sender));
         OwnWrite { number, outcome_in_log: Some(outcome_in_log), writes: Arc::clone(self) }
     }
 
     /// The writes among the commands of an entry for which this node may wait.
-    pub(crate) fn among(&self, commands: &[Command]) -> Vec<Logged> {
+    pub(crate) fn among(&self, commands: &[Command]) -> Vec<LoggedWrite> {
         let mut own = Vec::new();
         let is_own = |one: &&LoggedAnswer| one.start == self.start || is_forwarded_part(one);
         for (place, command) in commands.iter().enumerate() {
             let number = command.number.filter(|number| number.start == self.start);
-            own.extend(number.map(|one| Logged {
+            own.extend(number.map(|one| LoggedWrite {
                 place,
                 id: (one.start, one.number),
                 answer: None,
             }));
-            own.extend(command.answers.iter().filter(is_own).map(|one| Logged {
+            own.extend(command.answers.iter().filter(is_own).map(|one| LoggedWrite {
                 place,
                 id: (one.start, one.number),
                 answer: Some(one.answer.clone()),
@@ -163,14 +163,14 @@ impl OwnWrites {
 
     /// Sends their outcomes to the writes in an applied entry of `term`. If that term is new, also
     /// tells all pending writes of earlier terms that they will never take effect.
-    pub(crate) fn applied(&self, term: u64, own: Vec<Logged>, outcomes: &[Applied]) {
+    pub(crate) fn applied(&self, term: u64, own: Vec<LoggedWrite>, outcomes: &[Applied]) {
         debug_assert!(term >= self.term.load(Ordering::Relaxed), "the applied term goes back");
         let is_later = term > self.term.load(Ordering::Relaxed);
         if own.is_empty() && !is_later {
             return;
         }
         let mut under_way = self.lock();
-        for Logged { place, id, answer } in own {
+        for LoggedWrite { place, id, answer } in own {
             let applied = outcomes.get(place).filter(|applied| !applied.outcome.is_postponed());
             let Some(applied) = applied else { continue };
             let outcome_in_log = match answer {

@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{key_locks::Dependent, proposal_queue::Priority};
+use super::{key_locks::RetryableTxn, proposal_queue::Priority};
 use crate::{
     admission::wait_for_memory,
     error::{Error, Result},
@@ -39,7 +39,7 @@ const PIECES: usize = 4;
 /// Bytes and [steps](Cost::steps). A command above both takes much memory, so it is cut too.
 const MANY_OPERATIONS: (usize, usize) = (256 * 1024, 100_000);
 /// The longest wait for free memory of a command with more steps than `MANY_OPERATIONS`.
-const MEMORY_PATIENCE: Duration = Duration::from_secs(5);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a command checks whether its keys are still held for a transaction (`key_locks`).
 const HELD_PAUSE: Duration = Duration::from_millis(20);
 
@@ -51,7 +51,7 @@ const HELD_PAUSE: Duration = Duration::from_millis(20);
 /// `ResourceExhausted` if the memory does not come.
 pub async fn wait_for_memory_in_turn(bytes: usize, cost: &Cost, deadline: Instant) -> Result<()> {
     let has_many = cost.steps > MANY_OPERATIONS.1;
-    let end = if has_many { deadline.min(Instant::now() + MEMORY_PATIENCE) } else { deadline };
+    let end = if has_many { deadline.min(Instant::now() + MEMORY_TIMEOUT) } else { deadline };
     timeout_at(end, wait_for_memory(bytes as u64)).await.map_err(|_| Error::no_memory(bytes))
 }
 
@@ -93,7 +93,7 @@ impl Node {
         let key_locks = self.state().key_locks();
         let turn = async {
             // The proposer cannot see the keys in pieces.
-            while key_locks.stop(&command) {
+            while key_locks.must_wait(&command) {
                 sleep(HELD_PAUSE).await;
             }
             self.turn_of_pieces.lock().await
@@ -115,7 +115,7 @@ impl Node {
                 *value = [most, &[end ^ 1]].concat().into();
                 last = encode_command(&whole);
             }
-            dependent = Dependent::among(std::slice::from_ref(&whole));
+            dependent = RetryableTxn::among(std::slice::from_ref(&whole));
             let piece_bytes = piece_bytes(last.len(), WHOLE_BYTES.get());
             let (pieces, assemble) =
                 in_pieces(whole, last, rand::random(), piece_bytes, cost.memory as u64);

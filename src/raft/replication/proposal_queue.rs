@@ -134,7 +134,7 @@ impl Queue {
             let next = self.first.pop_front().or_else(|| self.arriving.try_recv().ok())?;
             let Some(command) = next.command.upgrade() else { continue };
             // If too many commands are held back, further ones pass in spite of the holds.
-            if self.held_back.len() == MAX_QUEUED || !self.key_locks.stop(&command) {
+            if self.held_back.len() == MAX_QUEUED || !self.key_locks.must_wait(&command) {
                 return Some(next);
             }
             self.held_back.push_back(next);

@@ -147,7 +147,7 @@ pub(crate) struct Proposer {
     /// The bytes of all commands whose callers wait for an outcome.
     pending_bytes: Arc<AtomicUsize>,
     /// Up to this many pending bytes, a command is queued without a check for free memory.
-    share_bytes: usize,
+    guaranteed_bytes: usize,
     tick: Arc<Notify>,
     /// When this node last proposed an entry.
     proposed: Arc<Mutex<Option<Instant>>>,
@@ -193,8 +193,8 @@ impl Proposer {
             on_propose,
         };
         tokio::spawn(task.run(Queue::new(rx, own, key_locks)));
-        let (pending_bytes, share_bytes) = (Arc::default(), options.queued_bytes);
-        Self { queue, own_queue, pending_bytes, share_bytes, tick, proposed, turns }
+        let (pending_bytes, guaranteed_bytes) = (Arc::default(), options.queued_bytes);
+        Self { queue, own_queue, pending_bytes, guaranteed_bytes, tick, proposed, turns }
     }
 
     /// Proposes an entry without commands, unless one with commands comes first.
@@ -225,7 +225,8 @@ impl Proposer {
             ))
         };
         // The commands are in memory already. Their log entries will take as much again.
-        let fits = || bytes <= self.share_bytes || memory::has_unpromised_room_for(bytes as u64);
+        let fits =
+            || bytes <= self.guaranteed_bytes || memory::has_unpromised_room_for(bytes as u64);
         let queue = match priority {
             Priority::Leader => &self.own_queue,
             Priority::Batch | Priority::Client if fits() => &self.queue,

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - Only speed depends on a turn: the log still checks the read set of each batch.
-//! - Other commands get at least every second entry. No turn takes longer than [`LONGEST`].
+//! - Other commands get at least every second entry. No turn takes longer than [`MAX_TURN`].
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use tokio::{
 };
 
 /// A turn ends after this time, even if its batch still runs.
-const LONGEST: Duration = Duration::from_millis(20);
+const MAX_TURN: Duration = Duration::from_millis(20);
 /// How long a batch waits for its turn. Without a quorum, the proposer begins no entry.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most requests that wait. Those of batches that have given up stay until the next turn.
 const MAX_REQUESTS: usize = 1024;
 
@@ -47,7 +47,7 @@ impl Turns {
     pub(super) async fn take(&self) -> Option<Turn> {
         let (request, turn) = oneshot::channel();
         self.0.try_send(request).ok()?;
-        timeout(PATIENCE, turn).await.ok()?.ok()
+        timeout(WAIT_TIMEOUT, turn).await.ok()?.ok()
     }
 }
 
@@ -64,7 +64,7 @@ impl TurnRequests {
             drop(request.send(Turn { _open: open.clone() }));
         }
         drop(open);
-        let _ = timeout(LONGEST, closed.recv()).await;
+        let _ = timeout(MAX_TURN, closed.recv()).await;
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_turn_lasts_until_it_is_dropped_but_not_for_long() {
         let (turns, mut requests) = channel();
-        for (is_kept, lasts) in [(false, Duration::ZERO), (true, LONGEST)] {
+        for (is_kept, lasts) in [(false, Duration::ZERO), (true, MAX_TURN)] {
             let begun = Instant::now();
             let proposer = async {
                 let first = requests.next().await.unwrap();

@@ -22,15 +22,15 @@ use crate::{
 };
 
 /// From this size on, garbage or newly applied data counts as large.
-const MANY_BYTES: u64 = 32 * 1024 * 1024;
+const LARGE_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The delay before very large garbage is freed, unless the memory is needed. The clients of a
 /// keyspace that has just moved away are served first.
-const HEAD_START: Duration = Duration::from_millis(250);
+const START_DELAY: Duration = Duration::from_millis(250);
 
 /// The ratio of sleep to work while nobody needs the memory. It is higher than usual, because the
 /// allocator's thread returns the pages to the system, which takes twice as long as freeing.
-const LONG_REST: u32 = 4 * Throttle::REST;
+const SLOW_SLEEP_RATIO: u32 = 4 * Throttle::REST;
 
 /// Garbage, the value of `applied_bytes` when it was queued, and the hold that registers its memory
 /// as about to be freed.
@@ -75,28 +75,28 @@ impl Freeing {
 /// The bytes that garbage counts in the backlog. The cap keeps one large deletion alone from
 /// switching the throttle off.
 fn weight(bytes: u64) -> u64 {
-    bytes.min(MANY_BYTES)
+    bytes.min(LARGE_BYTES)
 }
 
 /// The thread's ratio of sleep to work. `arrived_bytes` is the size of the entries that were
 /// applied since the current garbage was queued. Memory matters more than the clients' latency.
-fn rests(backlog: u64, arrived_bytes: u64) -> u32 {
-    if backlog >= 2 * MANY_BYTES {
+fn sleep_ratio(backlog: u64, arrived_bytes: u64) -> u32 {
+    if backlog >= 2 * LARGE_BYTES {
         0
-    } else if arrived_bytes >= MANY_BYTES {
+    } else if arrived_bytes >= LARGE_BYTES {
         // That is still much faster than clients can write.
         Throttle::REST
     } else {
-        LONG_REST
+        SLOW_SLEEP_RATIO
     }
 }
 
 fn run(queue: Receiver<Queued>, backlog: &AtomicU64, applied_bytes: &AtomicU64) {
     for (garbage, before, _hold) in queue {
-        let times = || rests(backlog.load(Relaxed), applied_bytes.load(Relaxed) - before);
+        let times = || sleep_ratio(backlog.load(Relaxed), applied_bytes.load(Relaxed) - before);
         let bytes = garbage.bytes();
-        if bytes >= 2 * MANY_BYTES && times() == LONG_REST && !memory::is_short() {
-            thread::sleep(HEAD_START);
+        if bytes >= 2 * LARGE_BYTES && times() == SLOW_SLEEP_RATIO && !memory::is_short() {
+            thread::sleep(START_DELAY);
         }
         let mut throttle = Throttle::begin();
         garbage.free(&mut || throttle.rest_times(times));
@@ -113,13 +113,13 @@ mod tests {
     /// The leader of a move still frees its copies when the keyspace goes, and clients wait then.
     #[test]
     fn a_keyspace_behind_small_garbage_is_no_reason_to_hurry() {
-        assert_eq!(rests(weight(1000) + weight(GB), 0), LONG_REST);
+        assert_eq!(sleep_ratio(weight(1000) + weight(GB), 0), SLOW_SLEEP_RATIO);
     }
 
     #[test]
     fn freeing_hurries_when_clients_need_the_memory() {
-        assert_eq!(rests(weight(GB), MANY_BYTES), Throttle::REST);
-        assert_eq!(rests(weight(GB) + weight(GB), 0), 0);
-        assert_eq!(rests(1024 * weight(64 * 1024), 0), 0);
+        assert_eq!(sleep_ratio(weight(GB), LARGE_BYTES), Throttle::REST);
+        assert_eq!(sleep_ratio(weight(GB) + weight(GB), 0), 0);
+        assert_eq!(sleep_ratio(1024 * weight(64 * 1024), 0), 0);
     }
 }

@@ -38,7 +38,7 @@ const ROUND: Duration = Duration::from_millis(500);
 /// How long a node with a full or hung disk delays its candidacy, in maximal election timeouts. The
 /// first timeout is the last leader's lease. An election begins within the second one, and a
 /// repeated election within the third.
-const OTHERS_FIRST: u32 = 3;
+const CANDIDACY_DELAY_TIMEOUTS: u32 = 3;
 
 /// From `may_vote_from` on, switches this node's candidacy on or off in each round, and compares
 /// the members' disks while this node leads. Runs until the node is dropped.
@@ -156,7 +156,7 @@ impl Node {
         let others_had_time = || {
             let timeout = Duration::from_millis(self.options.election_timeout_max_ms);
             let since = self.leader_view.last_contact().max(Some(self.votes_withheld_until));
-            since.is_none_or(|since| since.elapsed() >= OTHERS_FIRST * timeout)
+            since.is_none_or(|since| since.elapsed() >= CANDIDACY_DELAY_TIMEOUTS * timeout)
         };
         let disk_works = self.log.free_space_ok() && self.log.hung_for().is_none();
         self.may_lead() && (disk_works || others_had_time())

@@ -18,7 +18,7 @@ use crate::{
 const MIB: u64 = 1 << 20;
 /// How long a step waits for memory. In this time, clients release memory and the allocator returns
 /// its free pages.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// While a snapshot is written, a step needs this multiple of its bytes: it also copies the frozen
 /// pieces of its command, and then moves them.
 const COPIES_BESIDE_SNAPSHOT: u64 = 3;
@@ -49,7 +49,7 @@ pub(in crate::raft) fn wait_for_room(
     }
     let begun = Instant::now();
     while !memory::has_room_for(bytes) {
-        if begun.elapsed() > PATIENCE {
+        if begun.elapsed() > MEMORY_TIMEOUT {
             let needed = (memory::usage().resident + bytes) * 3 / 2;
             let message = format!(
                 "values that were written under a higher limit do not fit into the memory limit of \

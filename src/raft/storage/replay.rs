@@ -73,17 +73,17 @@ pub fn replay(
     }
     let (mut complete_until, mut has_stopped) = (machine.clock(), false);
     while !has_stopped {
-        let intact = |error: &dyn std::fmt::Display| damaged_after(machine.revision(), error);
+        let damaged = |error: &dyn std::fmt::Display| damaged_after(machine.revision(), error);
         let record = match log.next_record() {
             Ok(Some(record)) => record,
             // Damage right after the last wanted revision does not matter.
-            Err(error) if last != Some(machine.revision()) => return Err(intact(&error)),
+            Err(error) if last != Some(machine.revision()) => return Err(damaged(&error)),
             _ => break,
         };
         let is_committed = log.committed().is_some_and(|at| record.index <= at.index);
         read(record.payload.len())?;
-        let entry = convert::entry(record).map_err(|error| intact(&error))?;
-        let change = Change::decode(entry).map_err(|error| intact(&error))?;
+        let entry = convert::entry(record).map_err(|error| damaged(&error))?;
+        let change = Change::decode(entry).map_err(|error| damaged(&error))?;
         match last {
             Some(last) => has_stopped = change.apply_up_to(&mut machine, last),
             None => drop(change.apply(&mut machine)),

@@ -48,7 +48,7 @@ use crate::{
         peers::{GROUP, Peers},
         replication::{
             kept_outcomes::{Forwarded, KeptOutcomes},
-            key_locks::{Dependent, KeyLocks},
+            key_locks::{KeyLocks, RetryableTxn},
             own_writes::OwnWrites,
             pieces::memory_to_keep,
         },
@@ -364,7 +364,7 @@ impl StateMachine {
         let own_writes = self.shared.own_writes.among(commands);
         let forwarded = Forwarded::among(commands);
         let to_keep = memory_to_keep(commands);
-        let dependent = if leads { Dependent::among(commands) } else { Vec::new() };
+        let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
         let (outcomes, clock, released, garbage) = {
             let mut machine = self.shared.write();
@@ -458,7 +458,7 @@ enum ChangeKind {
 
 /// Refuses an entry that raises the cluster above the feature level of this release. This node
 /// cannot apply the entries that follow.
-fn known_level(command: &Command) -> io::Result<()> {
+fn check_known_level(command: &Command) -> io::Result<()> {
     match command.operation {
         Operation::RaiseLevel(level) if level > highest_level() => Err(io::Error::other(format!(
             "the cluster is at feature level {level}, and this release knows levels up to {}; \
@@ -481,7 +481,7 @@ impl Change {
                 if planted::has(Bug::LocalClock) {
                     stamp.now = SystemClock::new().wall();
                 }
-                commands.iter().try_for_each(known_level)?;
+                commands.iter().try_for_each(check_known_level)?;
                 ChangeKind::Commands(stamp, commands)
             }
             openraft::EntryPayload::Membership(membership) => {

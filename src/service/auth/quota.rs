@@ -23,21 +23,21 @@ use tokio::time::Instant;
 use crate::context::Owner;
 
 /// The least time between two sweeps, because each one lists the whole table.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// From this many parts on, even an owner with few parts takes the slow path, which sweeps.
-const MANY: usize = 4096;
+const MAX_UNCHECKED_PARTS: usize = 4096;
 /// A sweep keeps younger parts, because this node may not have applied their writes yet.
-const ARRIVAL: Duration = Duration::from_secs(10);
+const APPLY_GRACE: Duration = Duration::from_secs(10);
 
 /// How full the table is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Level {
+pub(crate) struct TableUsage {
     pub(crate) used: u64,
     pub(crate) limit: u64,
 }
 
 /// One session or lease.
-struct Share {
+struct Part {
     owner: Owner,
     /// 1 for a session, and the bytes for a lease.
     amount: u64,
@@ -49,9 +49,9 @@ struct Share {
 #[derive(Default)]
 struct Held {
     /// By session id or lease token. A lease has a provisional number until it gets its token.
-    parts: HashMap<u64, Share>,
+    parts: HashMap<u64, Part>,
     sums: HashMap<Owner, u64>,
-    looked: Option<Instant>,
+    swept_at: Option<Instant>,
 }
 
 /// The parts of one table.
@@ -63,14 +63,14 @@ impl Held {
         self.sums.get(&owner).copied().unwrap_or(0) + amount
     }
 
-    fn add(&mut self, number: u64, part: Share) {
+    fn add(&mut self, number: u64, part: Part) {
         debug_assert!(part.amount > 0, "an empty part leaves a zero in the sums");
         self.remove(number);
         *self.sums.entry(part.owner).or_default() += part.amount;
         self.parts.insert(number, part);
     }
 
-    fn remove(&mut self, number: u64) -> Option<Share> {
+    fn remove(&mut self, number: u64) -> Option<Part> {
         let part = self.parts.remove(&number)?;
         if let Some(sum) = self.sums.get_mut(&part.owner) {
             *sum -= part.amount;
@@ -86,24 +86,31 @@ impl Quota {
     /// The fast path, which needs no read of the state: adds a part if its owner then holds at most
     /// `unchecked_amount`. Returns false otherwise, or if there are `MAX_UNCHECKED_PARTS` already.
     /// The caller must then use `take`.
-    pub(crate) fn take_few(&self, owner: Owner, number: u64, amount: u64, few: u64) -> bool {
+    pub(crate) fn take_if_small(
+        &self,
+        owner: Owner,
+        number: u64,
+        amount: u64,
+        unchecked_amount: u64,
+    ) -> bool {
         let mut held = self.0.lock();
-        let fits = held.sum_with(owner, amount) <= few && held.parts.len() < MANY;
+        let fits = held.sum_with(owner, amount) <= unchecked_amount
+            && held.parts.len() < MAX_UNCHECKED_PARTS;
         if fits {
-            held.add(number, Share { owner, amount, since: Instant::now(), until: None });
+            held.add(number, Part { owner, amount, since: Instant::now(), until: None });
         }
         fits
     }
 
     /// Adds a part. Returns false instead if its owner would hold more than stays free.
-    pub(crate) fn take(&self, owner: Owner, number: u64, amount: u64, level: Level) -> bool {
+    pub(crate) fn take(&self, owner: Owner, number: u64, amount: u64, usage: TableUsage) -> bool {
         let mut held = self.0.lock();
         let own = held.sum_with(owner, amount);
         // The state may not have all of the owner's parts yet.
-        let left = level.limit.saturating_sub(own.max(level.used));
+        let left = usage.limit.saturating_sub(own.max(usage.used));
         let fits = own <= left;
         if fits {
-            held.add(number, Share { owner, amount, since: Instant::now(), until: None });
+            held.add(number, Part { owner, amount, since: Instant::now(), until: None });
         }
         fits
     }
@@ -117,7 +124,7 @@ impl Quota {
     }
 
     /// Records that a part is on another shard, and expires there after `time`.
-    pub(crate) fn count_for(&self, number: u64, time: Duration) {
+    pub(crate) fn expire_after(&self, number: u64, time: Duration) {
         if let Some(part) = self.0.lock().parts.get_mut(&number) {
             part.until = Instant::now().checked_add(time);
         }
@@ -129,11 +136,11 @@ impl Quota {
     }
 
     /// Whether a sweep is due. If so, records it as begun, and the caller should call `retain`.
-    pub(crate) fn may_look(&self) -> bool {
+    pub(crate) fn begin_sweep_if_due(&self) -> bool {
         let (mut held, now) = (self.0.lock(), Instant::now());
-        let may = held.looked.is_none_or(|at| now.duration_since(at) >= CHECK_INTERVAL);
+        let may = held.swept_at.is_none_or(|at| now.duration_since(at) >= SWEEP_INTERVAL);
         if may {
-            held.looked = Some(now);
+            held.swept_at = Some(now);
         }
         may
     }
@@ -141,10 +148,10 @@ impl Quota {
     /// Sweeps: removes the parts that have ended. `is_open` tells whether the state has a number.
     pub(crate) fn retain(&self, is_open: impl Fn(u64) -> bool) {
         let mut held = self.0.lock();
-        let ended = |(number, part): (&u64, &Share)| {
+        let ended = |(number, part): (&u64, &Part)| {
             let has_ended = match part.until {
                 Some(until) => until <= Instant::now(),
-                None => part.since.elapsed() >= ARRIVAL && !is_open(*number),
+                None => part.since.elapsed() >= APPLY_GRACE && !is_open(*number),
             };
             has_ended.then_some(*number)
         };
@@ -174,10 +181,10 @@ mod tests {
     async fn a_part_on_another_shard_counts_until_its_time_is_over() {
         let (shares, owner) =
             (Quota::default(), Owner { role: RoleId::NODE, address: [1, 2, 3, 4].into() });
-        assert!(shares.take_few(owner, 1, 1, 1));
-        shares.count_for(1, 3 * ARRIVAL);
+        assert!(shares.take_if_small(owner, 1, 1, 1));
+        shares.expire_after(1, 3 * APPLY_GRACE);
         for expected in [Some(owner), None] {
-            tokio::time::advance(2 * ARRIVAL).await;
+            tokio::time::advance(2 * APPLY_GRACE).await;
             shares.retain(|_| false);
             assert_eq!(shares.owner(1), expected);
         }
@@ -195,7 +202,7 @@ mod tests {
         let before = *used;
         while shares
             .iter()
-            .any(|one| one.take(owner, *used, 1, Level { used: *used, limit: LIMIT }))
+            .any(|one| one.take(owner, *used, 1, TableUsage { used: *used, limit: LIMIT }))
         {
             *used += 1;
         }
@@ -214,28 +221,28 @@ mod tests {
     #[test]
     fn the_share_counts_while_the_state_is_behind() {
         let shares = Quota::default();
-        let level = Level { used: 0, limit: LIMIT };
-        let taken = (0..LIMIT).take_while(|i| shares.take(from("10.0.0.1"), *i, 1, level)).count();
+        let usage = TableUsage { used: 0, limit: LIMIT };
+        let taken = (0..LIMIT).take_while(|i| shares.take(from("10.0.0.1"), *i, 1, usage)).count();
         assert_eq!(taken, 500);
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_has_ended_no_longer_counts() {
         let shares = Quota::default();
-        let (owner, level) = (from("10.0.0.1"), Level { used: 0, limit: 6 });
+        let (owner, usage) = (from("10.0.0.1"), TableUsage { used: 0, limit: 6 });
         assert!(
-            (0..3).all(|i| shares.take(owner, i, 1, level)) && !shares.take(owner, 3, 1, level)
+            (0..3).all(|i| shares.take(owner, i, 1, usage)) && !shares.take(owner, 3, 1, usage)
         );
         shares.release(0);
-        assert!(shares.take(owner, 3, 1, level) && !shares.take(owner, 4, 1, level));
+        assert!(shares.take(owner, 3, 1, usage) && !shares.take(owner, 4, 1, usage));
         shares.renumber(3, 9);
         shares.retain(|_| false);
         assert_eq!(shares.owner(9), Some(owner), "the state may not have it yet");
-        tokio::time::advance(ARRIVAL).await;
-        assert!(shares.may_look() && !shares.may_look());
+        tokio::time::advance(APPLY_GRACE).await;
+        assert!(shares.begin_sweep_if_due() && !shares.begin_sweep_if_due());
         shares.retain(|number| number == 9);
         assert_eq!([1, 2, 9].map(|number| shares.owner(number)), [None, None, Some(owner)]);
-        assert!(shares.take(owner, 4, 2, level), "two parts have ended");
+        assert!(shares.take(owner, 4, 2, usage), "two parts have ended");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::{
 
 use futures::FutureExt;
 
-use super::quota::{Level, Quota};
+use super::quota::{Quota, TableUsage};
 use crate::{
     context::Owner,
     error::{Error, Result},
@@ -39,12 +39,12 @@ pub(crate) struct Tables {
 struct Table {
     shares: Quota,
     /// The amount that each client may hold without a check of the table's usage.
-    few: u64,
+    unchecked_amount: u64,
     /// The label under which the metrics count a refusal.
     limit: Limit,
     kind: TableKind,
     /// Picks the table's usage from the limits of the state.
-    level: fn(&LimitsInfo) -> Level,
+    usage: fn(&LimitsInfo) -> TableUsage,
     /// For the error message: what the table holds, and how to free some.
     what: &'static str,
 }
@@ -76,18 +76,18 @@ impl Default for Tables {
         Self {
             sessions: Table {
                 shares: Quota::default(),
-                few: 64,
+                unchecked_amount: 64,
                 limit: Limit::Sessions,
                 kind: TableKind::Sessions,
-                level: |limits| Level { used: limits.sessions, limit: MAX_SESSIONS as u64 },
+                usage: |limits| TableUsage { used: limits.sessions, limit: MAX_SESSIONS as u64 },
                 what: "sessions; close some",
             },
             claims: Table {
                 shares: Quota::default(),
-                few: 16 * 1024,
+                unchecked_amount: 16 * 1024,
                 limit: Limit::ClaimBytes,
                 kind: TableKind::Claims,
-                level: |limits| Level {
+                usage: |limits| TableUsage {
                     used: limits.claims_bytes,
                     limit: limits.claims_bytes_limit,
                 },
@@ -129,7 +129,7 @@ impl Tables {
                 | Operation::KeepFill { token, ttl_ms: Some(ttl_ms), .. } = operation
                     && is_elsewhere(cache, *keyspace)
                 {
-                    self.claims.shares.count_for(*token, Duration::from_millis(*ttl_ms));
+                    self.claims.shares.expire_after(*token, Duration::from_millis(*ttl_ms));
                 }
                 return Ok(Effect::None);
             }
@@ -143,7 +143,7 @@ impl Tables {
         if let Operation::Lock { ttl_ms, .. } | Operation::ClaimFill { ttl_ms, .. } = operation
             && is_elsewhere(cache, *keyspace)
         {
-            table.shares.count_for(number, Duration::from_millis(*ttl_ms));
+            table.shares.expire_after(number, Duration::from_millis(*ttl_ms));
         }
         Ok(Effect::Opens(&table.shares, number))
     }
@@ -166,10 +166,10 @@ impl Table {
         cache: &dyn Cache,
         metrics: &Metrics,
     ) -> Result<()> {
-        if self.shares.take_few(owner, number, amount, self.few) {
+        if self.shares.take_if_small(owner, number, amount, self.unchecked_amount) {
             return Ok(());
         }
-        if self.shares.may_look() {
+        if self.shares.begin_sweep_if_due() {
             let open = self.kind.open(cache, ctx).await?;
             self.shares.retain(|number| open.contains(&number));
         }
@@ -177,7 +177,7 @@ impl Table {
         let limits = ask(cache, GetLimits {}, Consistency::LOCAL, own).await?.found;
         let limits =
             cache.sharded().and_then(|router| router.limits_for(keyspace)).unwrap_or(limits);
-        if self.shares.take(owner, number, amount, (self.level)(&limits)) {
+        if self.shares.take(owner, number, amount, (self.usage)(&limits)) {
             return Ok(());
         }
         metrics.refused_at(self.limit);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::{
-    service::{Access, Router, routing::learning::STEP},
+    service::{Access, Router, routing::learning::STEP_CTX},
     state::DEFAULT_KEYSPACE_NAME,
 };
 
@@ -16,7 +16,8 @@ pub async fn warn_of_shared_databases(router: Arc<Router>, access: Arc<Access>) 
     loop {
         router.next_round_as_leader().await;
         // A new leader may not have applied the creation of a keyspace yet.
-        if shared_databases(&router, &access) == warned || router.catch_up(STEP).await.is_err() {
+        if shared_databases(&router, &access) == warned || router.catch_up(STEP_CTX).await.is_err()
+        {
             continue;
         }
         warned = shared_databases(&router, &access);

@@ -131,7 +131,7 @@ pub(crate) fn read_answer(done: BatchResult, value_bytes: usize) -> Bytes {
 }
 
 /// The results in an answer, and the bytes of values that are left.
-fn done_of(answer: pb::ReadAnswer) -> (BatchResult, usize) {
+fn batch_result_of(answer: pb::ReadAnswer) -> (BatchResult, usize) {
     let pb::ReadAnswer { revision, clock_ms, ttl_clock_ms, results, value_bytes, .. } = answer;
     let (clock, ttl_clock) = (UnixMillis(clock_ms), UnixMillis(ttl_clock_ms));
     let result = |one| Completed { outcome: result_of(one).and_then(decode_outcome), ttl_clock };
@@ -150,7 +150,7 @@ fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
         Outcome::Got(found) => Ok(found),
         _ => Err(wrong_answer()),
     };
-    done_of(decode(answer)?).0.results.into_iter().map(found).collect()
+    batch_result_of(decode(answer)?).0.results.into_iter().map(found).collect()
 }
 
 impl Frontend {
@@ -253,13 +253,13 @@ impl Frontend {
             let answer: pb::ReadAnswer = decode(answer)?;
             if answer.needed_bytes == 0 {
                 let done;
-                (done, *value_bytes) = offload(8 * bytes, || done_of(answer));
+                (done, *value_bytes) = offload(8 * bytes, || batch_result_of(answer));
                 work.received(done.memory_bytes());
                 return Ok(Some(done));
             }
             match work.expect_reply(answer.needed_bytes, offered) {
                 Ok(()) => {}
-                Err(_) if work.must_wait() => return Ok(Some(done_of(answer).0)),
+                Err(_) if work.must_wait() => return Ok(Some(batch_result_of(answer).0)),
                 Err(error) => return Err(error),
             }
         }

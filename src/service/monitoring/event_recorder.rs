@@ -39,7 +39,7 @@ const CLOCK_DIFFERENCE_MS: i64 = 1000;
 
 /// Records the events of a running node. Runs until the task is aborted.
 pub async fn run(node: Arc<Node>, history: History, metrics: Arc<Metrics>) {
-    tokio::join!(watch_leadership(&node, &history), watch_numbers(&node, &history, &metrics));
+    tokio::join!(watch_leadership(&node, &history), poll_counters(&node, &history, &metrics));
 }
 
 /// Records that a snapshot was written, installed or sent.
@@ -59,7 +59,7 @@ fn millis(duration: Duration) -> u64 {
 async fn watch_leadership(node: &Node, history: &History) {
     let view = node.leader_view();
     let mut changes = view.changes();
-    let mut watched = Watched::default();
+    let mut watched = LeadershipTracker::default();
     loop {
         let now = view.leadership();
         let silent = view.silent_for();
@@ -75,13 +75,13 @@ async fn watch_leadership(node: &Node, history: &History) {
 
 /// The leadership and membership at the last change.
 #[derive(Debug, Default)]
-struct Watched {
+struct LeadershipTracker {
     now: Leadership,
     /// The name of the last leader other than this node.
     other_leader: Option<String>,
 }
 
-impl Watched {
+impl LeadershipTracker {
     /// Moves to the new state, and returns the events to record. `transfer` is the last leader
     /// transfer, and `silent` how long this node has not heard from a leader.
     fn change(
@@ -165,7 +165,7 @@ fn members(before: &Leadership, now: &Leadership) -> Vec<Kind> {
 
 /// Compares counters and states with those of the last round, and records what has changed: silent
 /// members, slow syncs, refusals, full and hung disks, differing states, evictions and clocks.
-async fn watch_numbers(node: &Node, history: &History, metrics: &Metrics) {
+async fn poll_counters(node: &Node, history: &History, metrics: &Metrics) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let clock = history.clock();
@@ -411,7 +411,7 @@ mod tests {
 
     #[test]
     fn an_election_after_a_silent_leader_is_recorded() {
-        let mut watched = Watched::default();
+        let mut watched = LeadershipTracker::default();
         assert_eq!(watched.change(seen(3, Some("1")), None, SILENT), []);
         assert_eq!(watched.change(seen(4, None), None, SILENT), []);
         let won = Kind::LeadershipWon {
@@ -434,7 +434,7 @@ mod tests {
     #[test]
     fn both_sides_record_a_leader_transfer() {
         let transfer = |to| Some(LeaderTransfer { term: 3, to: node(to) });
-        let mut winner = Watched::default();
+        let mut winner = LeadershipTracker::default();
         winner.change(seen(3, Some("1")), None, None);
         let won = Kind::LeadershipWon {
             term: 4,
@@ -443,7 +443,7 @@ mod tests {
             silent_ms: None,
         };
         assert_eq!(winner.change(seen(4, Some("0")), transfer("0"), SILENT), [won]);
-        let mut loser = Watched::default();
+        let mut loser = LeadershipTracker::default();
         loser.change(seen(3, Some("0")), None, None);
         let lost = Kind::LeadershipLost {
             term: 3,
@@ -456,7 +456,7 @@ mod tests {
 
     #[test]
     fn after_a_full_restart_no_previous_leader_is_recorded() {
-        let mut watched = Watched::default();
+        let mut watched = LeadershipTracker::default();
         assert_eq!(
             watched.change(seen(6, Some("2")), None, None),
             [],
@@ -473,7 +473,7 @@ mod tests {
 
     #[test]
     fn the_leader_records_membership_changes() {
-        let mut watched = Watched::default();
+        let mut watched = LeadershipTracker::default();
         let first = watched.change(seen(1, Some("0")), None, None);
         assert!(
             matches!(&first[..], [Kind::LeadershipWon { reason: Won::NoLeader, .. }]),

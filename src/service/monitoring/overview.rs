@@ -63,13 +63,13 @@ pub struct RecentEvents {
 /// What this node knows of all members.
 pub struct Overview {
     cluster: Arc<dyn ClusterView>,
-    figures: Mutex<Asked<Vec<MemberFigures>>>,
-    events: Mutex<Asked<History>>,
+    figures: Mutex<CachedReplies<Vec<MemberFigures>>>,
+    events: Mutex<CachedReplies<History>>,
 }
 
 /// The cached replies of the members, and the time of the last round.
 #[derive(Default)]
-struct Asked<T> {
+struct CachedReplies<T> {
     at: Option<Instant>,
     answers: T,
 }
@@ -81,7 +81,7 @@ struct History {
     after: BTreeMap<String, u64>,
 }
 
-impl<T> Asked<T> {
+impl<T> CachedReplies<T> {
     /// Whether it is time to ask again.
     fn is_due(&self) -> bool {
         self.at.is_none_or(|at| at.elapsed() >= PAUSE)

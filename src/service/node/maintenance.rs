@@ -134,13 +134,13 @@ fn staggered(every: u64, rank: usize, members: usize) -> u64 {
 /// What a node remembers from one round of [`compact`] to the next.
 #[derive(Default)]
 struct Compaction {
-    asked: SnapshotRequest,
+    last_request: SnapshotRequest,
     /// Whether the last snapshot that was due did not fit on the disk.
     no_room: bool,
     /// The index of a purge that is still to be done, for example because the receiver of a
     /// snapshot has delayed it.
-    delayed: Option<u64>,
-    size: LateSize,
+    delayed_purge: Option<u64>,
+    size: SettledSize,
     garbage: GarbageEstimate,
     peak: RestartPeak,
     /// The index of the newest snapshot when a full disk asked for the next one.
@@ -171,9 +171,9 @@ impl SnapshotRequest {
 /// The size of the state for the snapshot interval, and when it was taken. It grows at once, but
 /// shrinks only after [`SETTLING`].
 #[derive(Default)]
-struct LateSize(Option<(u64, Instant)>);
+struct SettledSize(Option<(u64, Instant)>);
 
-impl LateSize {
+impl SettledSize {
     fn of(&mut self, bytes: u64) -> u64 {
         let earlier = self.0.filter(|(more, at)| *more > bytes && at.elapsed() < SETTLING);
         self.0.insert(earlier.unwrap_or((bytes, Instant::now()))).0
@@ -185,7 +185,8 @@ impl LateSize {
 ///
 /// A full disk gets its snapshot early, and keeps no entries that a snapshot covers.
 async fn compact(node: &Node, compaction: &mut Compaction) {
-    let Compaction { asked, no_room, delayed, size: late, garbage, peak, full_since } = compaction;
+    let Compaction { last_request, no_room, delayed_purge, size: late, garbage, peak, full_since } =
+        compaction;
     let (snapshot, purged) = node.snapshot_and_purged();
     let (applied, state, size) = {
         let state = node.state().read();
@@ -203,21 +204,21 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     // and gets the snapshot only once they are purged.
     let was_full = full_since.take_if(|before| snapshot > Some(*before)).is_some() || is_full;
     if was_full && snapshot > purged {
-        *delayed = snapshot;
+        *delayed_purge = snapshot;
     }
     // First the purge: do a delayed one now if disk space is short, and force it on slow members.
-    let kept = log.bytes_since(purged.unwrap_or(0)) <= log.max_bytes();
+    let log_fits = log.bytes_since(purged.unwrap_or(0)) <= log.max_bytes();
     // A full disk takes no writes, so there may be no next snapshot to purge at.
-    let is_short = was_full || !kept || !log.has_ample_room() || *no_room;
-    if let Some(upto) = delayed.take_if(|_| is_short) {
+    let is_short = was_full || !log_fits || !log.has_ample_room() || *no_room;
+    if let Some(upto) = delayed_purge.take_if(|_| is_short) {
         node.purge_to(upto).await;
         node.force_purge();
-    } else if !kept {
+    } else if !log_fits {
         node.force_purge();
     }
     // Then decide whether a snapshot is due.
     let since = snapshot.unwrap_or(0);
-    let is_pending = asked.is_pending(since, node.state().is_writing_snapshot());
+    let is_pending = last_request.is_pending(since, node.state().is_writing_snapshot());
     if !is_pending {
         log.expect_snapshot(0);
     }
@@ -226,7 +227,7 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     let every = |state| snapshot_every(node.options().snapshot_log_bytes, state, log.max_bytes());
     // A backup can undo a mass deletion until the next snapshot. So that snapshot waits for up to
     // two intervals of the state before the deletion.
-    let postponed = peak.before_deletion().map_or(0, |state| 2 * every(state));
+    let postponed = peak.peak_before_mass_deletion().map_or(0, |state| 2 * every(state));
     let (members, own_id) = (node.members(), node.peers().local_node().raft_id);
     let rank = members.iter().position(|member| member.node.id == own_id).unwrap_or(0);
     let every = staggered(every(late.of(state)), rank, members.len());
@@ -257,13 +258,13 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     garbage.record_request(size);
     peak.record_request();
     *full_since = is_full.then_some(since);
-    *asked = SnapshotRequest(Some((since, Instant::now())));
+    *last_request = SnapshotRequest(Some((since, Instant::now())));
     node.log().expect_snapshot(size);
     if node.trigger_snapshot().await.is_ok() && snapshot > purged {
         // A member that is receiving a snapshot needs the entries after it. If they are too many,
         // the member gets a newer snapshot instead.
-        let upto = if kept { node.purgeable(since) } else { since };
-        *delayed = (upto < since).then_some(since);
+        let upto = if log_fits { node.purgeable(since) } else { since };
+        *delayed_purge = (upto < since).then_some(since);
         if Some(upto) > purged {
             node.purge_to(upto).await;
         }
@@ -276,7 +277,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_state_counts_as_large_for_a_while_after_it_has_shrunk() {
-        let mut late = LateSize::default();
+        let mut late = SettledSize::default();
         assert_eq!([5, 900, 7].map(|bytes| late.of(bytes)), [5, 900, 900]);
         tokio::time::advance(SETTLING).await;
         assert_eq!(late.of(7), 7);
@@ -284,14 +285,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_that_leads_to_no_snapshot_is_made_again() {
-        let mut asked = SnapshotRequest(Some((484, Instant::now())));
+        let mut last_request = SnapshotRequest(Some((484, Instant::now())));
         for _ in 0..10 {
             tokio::time::advance(SnapshotRequest::PATIENCE).await;
-            assert!(asked.is_pending(484, true), "an older snapshot is being written");
+            assert!(last_request.is_pending(484, true), "an older snapshot is being written");
         }
-        assert!(asked.is_pending(484, false) && !asked.is_pending(550, false));
+        assert!(last_request.is_pending(484, false) && !last_request.is_pending(550, false));
         tokio::time::advance(SnapshotRequest::PATIENCE).await;
-        assert!(!asked.is_pending(484, false));
+        assert!(!last_request.is_pending(484, false));
     }
 
     #[test]

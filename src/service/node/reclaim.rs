@@ -20,7 +20,7 @@ const MIN_HISTORY_BYTES: u64 = 64 * 1024;
 /// An early snapshot must free at least this many bytes.
 const MIN_GARBAGE_BYTES: u64 = 1024 * 1024;
 /// An early snapshot must also free at least its own size divided by this.
-const MIN_GARBAGE_PART: u64 = 16;
+const MIN_GARBAGE_DIVISOR: u64 = 16;
 
 /// Trims the history of changes while this node leads and refuses writes. Runs until the task is
 /// aborted.
@@ -74,6 +74,6 @@ impl GarbageEstimate {
         // A snapshot of unknown size, for example from before a restart, counts as worth replacing.
         let written = self.newest.map_or(0, |_| self.written_bytes.unwrap_or(u64::MAX));
         let garbage = written.saturating_sub(bytes).saturating_add(log_bytes);
-        garbage >= MIN_GARBAGE_BYTES.max(bytes / MIN_GARBAGE_PART)
+        garbage >= MIN_GARBAGE_BYTES.max(bytes / MIN_GARBAGE_DIVISOR)
     }
 }

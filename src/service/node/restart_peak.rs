@@ -14,12 +14,12 @@ use crate::state::{Machine, PartitionSet};
 /// An early snapshot must lower the memory of a restart by at least this many bytes.
 const MIN_SAVED_BYTES: u64 = 4 * 1024 * 1024;
 /// It must also save at least the peak size divided by this.
-const MIN_SAVED_PART: u64 = 16;
+const MIN_SAVED_DIVISOR: u64 = 16;
 
 /// A mass deletion removes at least this many bytes.
-const MASS_BYTES: u64 = 1024 * 1024;
+const MASS_DELETION_BYTES: u64 = 1024 * 1024;
 /// It also removes at least the peak size of the shard's keyspaces divided by this.
-const MASS_PART: u64 = 10;
+const MASS_DELETION_DIVISOR: u64 = 10;
 
 /// The peak sizes of the state in some period, in counted bytes.
 #[derive(Clone, Default)]
@@ -62,7 +62,7 @@ impl RestartPeak {
     }
 
     /// The peak size since the newest snapshot, if a mass deletion has happened since.
-    pub(super) fn before_deletion(&self) -> Option<u64> {
+    pub(super) fn peak_before_mass_deletion(&self) -> Option<u64> {
         self.since_snapshot.has_mass_deletion.then_some(self.since_snapshot.total)
     }
 
@@ -85,7 +85,7 @@ impl RestartPeak {
             peaks.total = peaks.total.max(limits.bytes);
             peaks.owned = if has_moved { owned } else { peaks.owned.max(owned) };
             peaks.has_mass_deletion |=
-                peaks.owned - owned >= MASS_BYTES.max(peaks.owned / MASS_PART);
+                peaks.owned - owned >= MASS_DELETION_BYTES.max(peaks.owned / MASS_DELETION_DIVISOR);
             for keyspace in &keyspaces {
                 let peak = peaks.by_keyspace.entry(keyspace.id).or_default();
                 *peak = keyspace.bytes.max(*peak);
@@ -104,7 +104,7 @@ impl RestartPeak {
         let saved = excess(*total, limits.effective_cap, limits.bytes).max(of_keyspaces.sum());
         // While eviction still shrinks the state, a later snapshot saves more.
         let is_evicting = || state.bytes_over_caps() > 0 && state.is_due(state.clock());
-        saved >= MIN_SAVED_BYTES.max(total / MIN_SAVED_PART) && !is_evicting()
+        saved >= MIN_SAVED_BYTES.max(total / MIN_SAVED_DIVISOR) && !is_evicting()
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
         let (mut machine, key) = (Machine::new(), Bytes::from("key"));
         let set = Operation::Set {
             key: key.clone(),
-            value: vec![7; MASS_BYTES as usize].into(),
+            value: vec![7; MASS_DELETION_BYTES as usize].into(),
             condition: Default::default(),
             ttl: Ttl::Never,
             value_type: ValueType::String,
@@ -136,6 +136,6 @@ mod tests {
         let next = LogPosition { index: 1, ..LogPosition::default() };
         machine.apply(next, &Stamp::default(), vec![Command::new(delete)]);
         peak.observe(Some(0), &machine);
-        assert_eq!(peak.before_deletion(), Some(bytes));
+        assert_eq!(peak.peak_before_mass_deletion(), Some(bytes));
     }
 }

@@ -308,20 +308,20 @@ pub(super) struct SpooledBackup {
     sent: u64,
     /// Counts the client's requests for more.
     taken: watch::Sender<u64>,
-    place: BackupPlace,
+    shared_permit: BackupPermit,
 }
 
 /// The admission permit of a backup. It is released when the file or the client has gone, whichever
 /// comes first.
-type BackupPlace = Arc<Mutex<Option<Permit>>>;
+type BackupPermit = Arc<Mutex<Option<Permit>>>;
 
-fn free(place: &BackupPlace) {
-    place.lock().take();
+fn free(shared_permit: &BackupPermit) {
+    shared_permit.lock().take();
 }
 
 impl Drop for SpooledBackup {
     fn drop(&mut self) {
-        free(&self.place);
+        free(&self.shared_permit);
     }
 }
 
@@ -344,13 +344,13 @@ impl SpooledBackup {
         };
         spawn_encoder(encode)?;
         let (taken, takes) = watch::channel(0);
-        let place = Arc::new(Mutex::new(Some(permit)));
-        let kept_place = Arc::clone(&place);
+        let shared_permit = Arc::new(Mutex::new(Some(permit)));
+        let task_permit = Arc::clone(&shared_permit);
         tokio::spawn(async move {
-            keep(kept, takes, is_in_the_way).await;
-            free(&kept_place);
+            keep_file(kept, takes, is_in_the_way).await;
+            free(&task_permit);
         });
-        Ok(Self { file, written, sent: 0, taken, place })
+        Ok(Self { file, written, sent: 0, taken, shared_permit })
     }
 
     /// The next bytes, or `None` after the last ones.
@@ -395,7 +395,7 @@ impl SpooledBackup {
 
 /// Keeps the file open while the client goes on reading, and the disk space is not needed. `takes`
 /// changes with each request of the client.
-async fn keep(
+async fn keep_file(
     file: Arc<File>,
     mut takes: watch::Receiver<u64>,
     is_in_the_way: Box<dyn Fn() -> bool + Send + Sync>,

@@ -328,7 +328,7 @@ impl Writes {
 
     /// Whether further operations can join the command: it has no session, its first operation may
     /// share a command, and it is not full.
-    fn are_plain(&self) -> bool {
+    fn are_joinable(&self) -> bool {
         let is_plain = |first: &BatchItem| match first {
             BatchItem::Write(operation) => may_join(operation),
             BatchItem::Read(_) => true,
@@ -342,7 +342,7 @@ impl Writes {
     fn have_room_for(&self, operation: &Operation) -> bool {
         may_join(operation)
             && !(is_txn(operation) && self.reads.is_some())
-            && self.are_plain()
+            && self.are_joinable()
             && self.bytes + operation.payload_bytes() <= MAX_BATCH_BYTES
             && self.answered + operation.answer_limit() <= MAX_BATCH_BYTES
             && !MOST_SEARCHES
@@ -350,7 +350,7 @@ impl Writes {
     }
 
     fn have_room_for_read(&self, read: &ReadKeys) -> bool {
-        self.are_plain()
+        self.are_joinable()
             && !self.have_txns()
             && self.reads.is_none_or(|reads| reads == read.consistency)
             && self.bytes + read.read.key_bytes() <= MAX_BATCH_BYTES

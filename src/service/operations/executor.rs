@@ -326,7 +326,7 @@ impl Frontend {
         // - `stoppable`: an operation may exceed the limit of the reply, which stops the later
         //   ones.
         let apart = writes.reads.map(|_| writes.clone());
-        let mixed = writes.are_of_several_levels().then(|| writes.clone());
+        let of_several_levels = writes.are_of_several_levels().then(|| writes.clone());
         let with_removals =
             (apart.is_none() && writes.mix_removals_with_growth()).then(|| writes.clone());
         let stoppable = writes.may_stop().then(|| writes.clone());
@@ -356,7 +356,7 @@ impl Frontend {
         if let Some(writes) = with_removals.filter(|_| written.as_ref().is_err_and(is_disk_full)) {
             return Ok(BatchResult::deferring(writes.by_disk_use(&keyspace)));
         }
-        let (id, applied) = match (written, mixed) {
+        let (id, applied) = match (written, of_several_levels) {
             // The cluster refuses only some of them, until its upgrade is finished.
             (Err(Error::Unimplemented(_)), Some(writes)) => {
                 return Ok(BatchResult::deferring(writes.singly(&keyspace)));

@@ -30,7 +30,7 @@ const ROUND: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The changes of some partitions of one keyspace, as [events](WatchedRange::events_only).
-pub struct PartitionFollower {
+pub struct PartitionWatcher {
     frontend: Arc<Frontend>,
     keyspace: u32,
     ctx: Ctx,
@@ -40,13 +40,13 @@ pub struct PartitionFollower {
     positions: Box<[Option<Position>; PARTITIONS]>,
     /// The partitions that miss changes until they get a start position. `has_missed` reports that.
     gaps: PartitionSet,
-    pieces: Vec<PartitionRead>,
+    pieces: Vec<Piece>,
     merged_at: Instant,
 }
 
 /// The result of one read: the next changes of some partitions, or a failure.
 #[derive(Debug)]
-pub struct Followed {
+pub struct PartitionUpdate {
     /// The partitions.
     pub partitions: PartitionSet,
     /// Their next changes, in order for each partition.
@@ -61,7 +61,7 @@ pub struct Followed {
 }
 
 /// A piece with its pending read. Either all of its partitions have a position, or none has.
-struct PartitionRead {
+struct Piece {
     partitions: PartitionSet,
     /// The piece's lowest position at the last `merge`. `None` if the piece is newer.
     previous: Option<Position>,
@@ -70,7 +70,7 @@ struct PartitionRead {
     read: BoxFuture<'static, Result<Changes>>,
 }
 
-impl PartitionFollower {
+impl PartitionWatcher {
     /// Follows no partition yet. `ctx` is for each read.
     pub fn new(frontend: Arc<Frontend>, keyspace: u32, ctx: Ctx) -> Self {
         Self {
@@ -106,7 +106,7 @@ impl PartitionFollower {
     ///
     /// # Errors
     /// `NoKeyspace` once the keyspace is dropped.
-    pub async fn next(&mut self) -> Result<Followed> {
+    pub async fn next(&mut self) -> Result<PartitionUpdate> {
         loop {
             if self.merged_at.elapsed() >= ROUND {
                 self.merge();
@@ -136,7 +136,7 @@ impl PartitionFollower {
 
     /// Drops the changes that were already returned, raises the piece's positions, and starts its
     /// next read.
-    fn advance(&mut self, piece: &PartitionRead, found: Changes) -> Followed {
+    fn advance(&mut self, piece: &Piece, found: Changes) -> PartitionUpdate {
         let (partitions, Changes { mut changes, position, is_remote, .. }) =
             (piece.partitions, found);
         changes.retain(|change| {
@@ -146,14 +146,14 @@ impl PartitionFollower {
             };
             known < Some(change.position())
         });
-        let has_missed = self.reach(partitions, position);
+        let has_missed = self.raise_positions(partitions, position);
         let read = self.read(partitions, false);
-        self.add(PartitionRead { partitions, previous: piece.previous, fallback: None, read });
-        Followed { partitions, changes, is_remote, position: Some(position), has_missed }
+        self.add(Piece { partitions, previous: piece.previous, fallback: None, read });
+        PartitionUpdate { partitions, changes, is_remote, position: Some(position), has_missed }
     }
 
     /// Raises the positions of some partitions. Returns whether that closes a gap.
-    fn reach(&mut self, partitions: PartitionSet, position: Position) -> bool {
+    fn raise_positions(&mut self, partitions: PartitionSet, position: Position) -> bool {
         for one in partitions.iter() {
             let known = &mut self.positions[usize::from(one)];
             *known = Some(position).max(*known);
@@ -164,19 +164,19 @@ impl PartitionFollower {
     }
 
     /// Replaces a piece whose read has failed. `None` if the caller need not know.
-    fn recover(&mut self, piece: &PartitionRead, error: &Error) -> Option<Followed> {
+    fn recover(&mut self, piece: &Piece, error: &Error) -> Option<PartitionUpdate> {
         let (mut partitions, mut has_missed) = (piece.partitions, false);
         // The partitions that get a piece of their own.
-        let alone = match error {
+        let split_off = match error {
             Error::Rejected(Rejection::Apart { partition }) => PartitionSet::of(*partition),
             // The changes may be on an earlier owner, which only a piece of one partition asks. So
             // halve the piece.
             Error::Compacted { .. } => partitions.iter().take(partitions.len() / 2).collect(),
             _ => PartitionSet::EMPTY,
         } & partitions;
-        if !alone.is_empty() && alone != partitions {
-            self.start(alone, Duration::ZERO);
-            self.start(partitions - alone, Duration::ZERO);
+        if !split_off.is_empty() && split_off != partitions {
+            self.start(split_off, Duration::ZERO);
+            self.start(partitions - split_off, Duration::ZERO);
             return None;
         }
         if matches!(error, Error::Compacted { .. }) {
@@ -189,13 +189,13 @@ impl PartitionFollower {
         } else {
             tracing::debug!(%error, ?partitions, "the changes of partitions are delayed");
             match piece.fallback {
-                Some(position) => has_missed = self.reach(partitions, position),
+                Some(position) => has_missed = self.raise_positions(partitions, position),
                 None if self.position_of(partitions).is_none() => self.gaps |= partitions,
                 None => {}
             }
             self.start(partitions, FAILURE_PAUSE);
         }
-        Some(Followed {
+        Some(PartitionUpdate {
             partitions,
             changes: Vec::new(),
             is_remote: false,
@@ -211,16 +211,17 @@ impl PartitionFollower {
     fn merge(&mut self) {
         self.merged_at = Instant::now();
         for owned in self.by_owner(self.wanted) {
-            let is_owned = |piece: &PartitionRead| (piece.partitions - owned).is_empty();
+            let is_owned = |piece: &Piece| (piece.partitions - owned).is_empty();
             let of_shard = || self.pieces.iter().filter(|piece| is_owned(piece));
             let passed = of_shard().filter_map(|piece| piece.previous).max();
-            let is_level = |piece: &&PartitionRead| {
+            let has_caught_up = |piece: &&Piece| {
                 piece.previous.is_some() && self.position_of(piece.partitions) >= passed
             };
-            let level: Vec<_> = of_shard().filter(is_level).map(|one| one.partitions).collect();
-            if level.len() > 1 {
-                self.pieces.retain(|piece| !level.contains(&piece.partitions));
-                let all = level.into_iter().fold(PartitionSet::EMPTY, |all, one| all | one);
+            let caught_up: Vec<_> =
+                of_shard().filter(has_caught_up).map(|one| one.partitions).collect();
+            if caught_up.len() > 1 {
+                self.pieces.retain(|piece| !caught_up.contains(&piece.partitions));
+                let all = caught_up.into_iter().fold(PartitionSet::EMPTY, |all, one| all | one);
                 self.start(all, Duration::ZERO);
             }
         }
@@ -239,11 +240,11 @@ impl PartitionFollower {
             if !pause.is_zero() {
                 read = sleep(pause).then(|()| read).boxed();
             }
-            self.add(PartitionRead { partitions, previous: None, fallback, read });
+            self.add(Piece { partitions, previous: None, fallback, read });
         }
     }
 
-    fn add(&mut self, piece: PartitionRead) {
+    fn add(&mut self, piece: Piece) {
         debug_assert!(
             (piece.partitions - self.wanted).is_empty(),
             "a piece reads an unwanted partition"

@@ -207,7 +207,8 @@ impl Frontend {
         // With a session or a token, the client may go on with the same place at another node.
         let is_new = wanted.session.is_none() && wanted.token.is_none();
         let unlock = is_new.then_some(unlock);
-        let mut place = LockPlace { cache: Arc::clone(&self.cache), timeout: ctx.timeout, unlock };
+        let mut place =
+            LockQueueGuard { cache: Arc::clone(&self.cache), timeout: ctx.timeout, unlock };
         let _waiting = may_wait()?;
         let locked = self.wait_for_lock(&wanted, locked.token, begun, ctx).await?;
         place.unlock = None;
@@ -306,14 +307,14 @@ impl Frontend {
 }
 
 /// Leaves the queue of a lock when it is dropped, for example because the client has gone.
-struct LockPlace {
+struct LockQueueGuard {
     cache: Arc<dyn Cache>,
     timeout: Duration,
     /// The write that leaves the queue. `None` if the client may know its token, and so can go on.
     unlock: Option<Write>,
 }
 
-impl Drop for LockPlace {
+impl Drop for LockQueueGuard {
     fn drop(&mut self) {
         if let (Some(unlock), Ok(runtime)) = (self.unlock.take(), Handle::try_current()) {
             let cache = Arc::clone(&self.cache);

@@ -225,7 +225,7 @@ impl GroupReader {
                     return None;
                 }
                 let room = (self.overflow == Overflow::Refuse).then_some(room);
-                look_at(look, cost, room, found, elements)
+                read_elements(look, cost, room, found, elements)
             }
             None if elements.is_none() || *part != ValuePart::Whole => Ok(part.of(found)),
             // A hash with elements is copied into one value.
@@ -289,7 +289,7 @@ impl GroupReader {
 }
 
 /// Reads the elements of a key. An answer with more bytes of values than `room` will be refused.
-fn look_at(
+fn read_elements(
     look: &CollectionQuery,
     cost: QueryCost,
     room: Option<usize>,

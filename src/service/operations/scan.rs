@@ -226,7 +226,7 @@ impl Frontend {
             return Err(Error::PageExpired { revision: point.revision });
         }
         self.cache.permissions().check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
-        let view = match self.views.take_up(point) {
+        let view = match self.views.resume_view(point) {
             Some(view) => view,
             None => self.view_at(&scan, point, ctx.remaining(begun)).await?,
         };

@@ -54,7 +54,7 @@ pub(crate) struct ScanView {
 /// dropping a view here frees its memory.
 #[derive(Debug)]
 pub(crate) struct ScanViews {
-    kept: Mutex<Kept>,
+    kept: Mutex<ViewCache>,
     /// The most bytes that all views may keep in memory.
     limit: u64,
 }
@@ -76,18 +76,18 @@ impl ScanViews {
         kept.next += 1;
         let view = Arc::downgrade(&held.view);
         kept.streamed.insert(number, held);
-        if !std::mem::replace(&mut kept.is_tended, true) {
+        if !std::mem::replace(&mut kept.has_cleanup_task, true) {
             tokio::spawn(drop_outdated(Arc::downgrade(self), released));
         }
         StreamedView { number, view, views: Arc::clone(self) }
     }
 
     /// The view of a read point, if it is still kept.
-    pub(crate) fn take_up(&self, point: ReadPoint) -> Option<ScanView> {
-        self.kept().take_up(point, Instant::now())
+    pub(crate) fn resume_view(&self, point: ReadPoint) -> Option<ScanView> {
+        self.kept().resume_view(point, Instant::now())
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, ViewCache> {
         self.kept.lock()
     }
 }
@@ -133,14 +133,14 @@ async fn drop_outdated(views: Weak<ScanViews>, mut released: Option<watch::Recei
             let mut kept = views.kept();
             let (now, released) =
                 (Instant::now(), released.as_ref().map_or(0, |released| *released.borrow()));
-            let mut gone = kept.outdated(now, released.saturating_sub(views.limit));
+            let mut gone = kept.remove_outdated(now, released.saturating_sub(views.limit));
             while let Some(since) = kept.oldest()
                 && memory::must_drop(released.saturating_sub(since))
             {
-                gone.extend(kept.outdated(now, since + 1));
+                gone.extend(kept.remove_outdated(now, since + 1));
             }
             let next = kept.oldest().map(|since| (kept.next_expiry(now), since, views.limit));
-            kept.is_tended = next.is_some();
+            kept.has_cleanup_task = next.is_some();
             (gone, next)
         };
         if !gone.is_empty() {
@@ -167,7 +167,7 @@ async fn drop_outdated(views: Weak<ScanViews>, mut released: Option<watch::Recei
 
 /// The views that running scans read, and those that wait for a next page.
 #[derive(Debug, Default)]
-struct Kept {
+struct ViewCache {
     /// For further pages. The least recently used is first.
     pages: VecDeque<Page>,
     /// By the number of their [`StreamedView`].
@@ -175,7 +175,7 @@ struct Kept {
     /// The number of the next `StreamedView`.
     next: u64,
     /// Whether the task [`drop_outdated`] runs.
-    is_tended: bool,
+    has_cleanup_task: bool,
 }
 
 /// A view that is kept for the next page of a scan.
@@ -186,10 +186,10 @@ struct Page {
     used: Instant,
 }
 
-impl Kept {
+impl ViewCache {
     /// Keeps a view for the next page. If the cache is full, the least recently used view goes.
     fn keep(&mut self, point: ReadPoint, held: ScanView, now: Instant) {
-        self.outdated(now, 0);
+        self.remove_outdated(now, 0);
         self.pages.retain(|one| one.point != point);
         if self.pages.len() == MAX_VIEWS {
             self.pages.pop_front();
@@ -198,8 +198,8 @@ impl Kept {
     }
 
     /// The view of a point, which becomes the most recently used one.
-    fn take_up(&mut self, point: ReadPoint, now: Instant) -> Option<ScanView> {
-        self.outdated(now, 0);
+    fn resume_view(&mut self, point: ReadPoint, now: Instant) -> Option<ScanView> {
+        self.remove_outdated(now, 0);
         let at = self.pages.iter().position(|one| one.point == point)?;
         let mut one = self.pages.remove(at)?;
         one.used = now;
@@ -210,7 +210,7 @@ impl Kept {
 
     /// Removes and returns the views that have expired, and those taken before the state had
     /// released `since` bytes.
-    fn outdated(&mut self, now: Instant, since: u64) -> Vec<ScanView> {
+    fn remove_outdated(&mut self, now: Instant, since: u64) -> Vec<ScanView> {
         let stays = |one: &Page| now.duration_since(one.used) < KEPT_FOR && one.held.since >= since;
         let gone;
         (self.pages, gone) = std::mem::take(&mut self.pages).into_iter().partition(stays);
@@ -259,27 +259,27 @@ mod tests {
 
     #[test]
     fn views_expire_and_the_least_recently_used_one_is_dropped_first() {
-        let mut kept = Kept::default();
+        let mut kept = ViewCache::default();
         let begin = Instant::now();
         let second = Duration::from_secs(1);
         for i in 0..MAX_VIEWS as u64 {
             kept.keep(point(i), held(0), begin);
         }
-        assert!(kept.take_up(point(0), begin).is_some());
+        assert!(kept.resume_view(point(0), begin).is_some());
         kept.keep(point(99), held(0), begin + second);
-        assert!(kept.take_up(point(1), begin).is_none(), "the least recently used view");
-        assert!(kept.take_up(point(0), begin).is_some() && kept.pages.len() == MAX_VIEWS);
+        assert!(kept.resume_view(point(1), begin).is_none(), "the least recently used view");
+        assert!(kept.resume_view(point(0), begin).is_some() && kept.pages.len() == MAX_VIEWS);
         kept.keep(point(99), held(0), begin + second);
         assert_eq!(kept.pages.len(), MAX_VIEWS, "one view for each read point");
-        assert!(kept.take_up(point(99), begin + second).is_some());
-        assert!(kept.take_up(point(2), begin + KEPT_FOR).is_none());
+        assert!(kept.resume_view(point(99), begin + second).is_some());
+        assert!(kept.resume_view(point(2), begin + KEPT_FOR).is_none());
         assert_eq!(kept.pages.len(), 1);
-        assert!(kept.take_up(point(99), begin + KEPT_FOR).is_some());
+        assert!(kept.resume_view(point(99), begin + KEPT_FOR).is_some());
         assert!(
-            kept.take_up(point(99), begin + 2 * KEPT_FOR - second).is_some(),
+            kept.resume_view(point(99), begin + 2 * KEPT_FOR - second).is_some(),
             "each use extends its life"
         );
-        assert!(kept.take_up(point(99), begin + 3 * KEPT_FOR).is_none());
+        assert!(kept.resume_view(point(99), begin + 3 * KEPT_FOR).is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -302,9 +302,9 @@ mod tests {
         assert_eq!(swept, [2, 1, 0]);
         let most = 3 * KEPT_FOR / 2 + Duration::from_secs(3);
         assert!(begun.elapsed() >= 3 * KEPT_FOR / 2 && begun.elapsed() < most);
-        assert!(!views.kept().is_tended);
+        assert!(!views.kept().has_cleanup_task);
         views.stream(held(0), None).keep(point(3));
-        assert!(views.kept().is_tended);
+        assert!(views.kept().has_cleanup_task);
     }
 
     #[tokio::test]
@@ -324,9 +324,9 @@ mod tests {
         }
         assert!(first.view().is_none() && third.view().is_some());
         assert_eq!(memory.strong_count(), 0, "the memory is free");
-        assert!(views.take_up(point(1)).is_none() && views.take_up(point(2)).is_none());
+        assert!(views.resume_view(point(1)).is_none() && views.resume_view(point(2)).is_none());
         first.keep(point(1));
-        assert!(views.take_up(point(1)).is_none());
+        assert!(views.resume_view(point(1)).is_none());
         drop((first, second, third));
         assert!(views.kept().oldest().is_none());
     }

@@ -23,7 +23,7 @@ use crate::{
     service::{
         Repeat,
         routing::{
-            learning::{ROUND, STEP},
+            learning::{POLL_INTERVAL, STEP_CTX},
             outages::cause,
             reports::limits_of,
         },
@@ -42,12 +42,12 @@ impl PlacementDriver {
     pub(super) async fn keep_active(&self) {
         let act = async {
             loop {
-                sleep(ROUND).await;
+                sleep(POLL_INTERVAL).await;
                 let done = match self.router.host.node().filter(|node| node.is_leader()) {
                     Some(node) if self.router.number == 0 => {
-                        self.gather_elsewhere().await.and(self.propose_active(node).await)
+                        self.regather_on_shard_0().await.and(self.propose_active(node).await)
                     }
-                    Some(_) => self.gather_elsewhere().await.and(self.drain().await),
+                    Some(_) => self.regather_on_shard_0().await.and(self.drain().await),
                     None => Ok(()),
                 };
                 let why = done.err().map(|error| cause(&error));
@@ -55,7 +55,7 @@ impl PlacementDriver {
                     why.iter().for_each(|why| tracing::info!(why, "a rebalance or a drain waits"));
                 }
                 if why.is_some() {
-                    sleep(FAILURE_PAUSE - ROUND).await;
+                    sleep(FAILURE_PAUSE - POLL_INTERVAL).await;
                 }
             }
         };
@@ -91,21 +91,25 @@ impl PlacementDriver {
         self.check_voters(node, wanted).await?;
         if !is_in_use {
             // Only a check: all shards must serve, and must have finished their upgrade.
-            self.upgraded_reports(STEP).await?;
+            self.upgraded_reports(STEP_CTX).await?;
         }
         let cap = node.state().read().limits().cap;
         for shard in 1..wanted {
-            let limits = limits_of(&self.serving_report(shard, STEP).await?);
+            let limits = limits_of(&self.serving_report(shard, STEP_CTX).await?);
             // A shard that has data, or was active before, keeps the operator's settings.
             if cap > 0 && limits.cap == 0 && limits.bytes == 0 && shard >= present.unwrap_or(1) {
                 let set = Command::new(Operation::SetLimits { cap, evict: false });
-                self.router.write_on(shard, set, Repeat::Safe, STEP).await.map_err(|error| {
-                    let why = cause(&error);
-                    Error::Unavailable(format!("shard {shard} cannot take the max memory: {why}"))
-                })?;
+                self.router.write_on(shard, set, Repeat::Safe, STEP_CTX).await.map_err(
+                    |error| {
+                        let why = cause(&error);
+                        Error::Unavailable(format!(
+                            "shard {shard} cannot take the max memory: {why}"
+                        ))
+                    },
+                )?;
             }
         }
-        self.router.step(ShardStep::SetActive(wanted), STEP).await?;
+        self.router.step(ShardStep::SetActive(wanted), STEP_CTX).await?;
         tracing::info!(shards = wanted, "the log has the number of active shards");
         // Has the other shards learn the new table.
         self.router.spread(0).await;
@@ -136,7 +140,7 @@ impl PlacementDriver {
     /// Changes the settings of one keyspace from gathering on a drained shard to gathering on shard
     /// 0, so that it stays there if the drained shard comes back. Only the owner of the keyspace's
     /// partition 0 can change its settings.
-    async fn gather_elsewhere(&self) -> Result<()> {
+    async fn regather_on_shard_0(&self) -> Result<()> {
         let step = self.router.with_table(|table| {
             let is_own = |id: &u32| table.first_owner(*id) == Some(self.router.number);
             let mut drained = table.spread_keyspaces().filter(|id| table.gathers_at_drained(*id));
@@ -145,7 +149,7 @@ impl PlacementDriver {
             Some(ShardStep::SetSpread { keyspace, splits_multi, gathers_at: Some(0) })
         });
         let Some(step) = step.flatten() else { return Ok(()) };
-        match self.router.step(step, STEP).await {
+        match self.router.step(step, STEP_CTX).await {
             // Partition 0 is moving. Its next owner takes this step.
             Err(Error::Rejected(Rejection::Frozen | Rejection::Elsewhere { .. })) => Ok(()),
             done => done,
@@ -165,13 +169,13 @@ impl PlacementDriver {
             Some((active, own.collect::<Vec<_>>()))
         });
         let Some((active, own)) = own.flatten() else { return Ok(()) };
-        let targets = self.targets_by_room(active);
+        let targets = self.targets_by_free_memory(active);
         if let Some((id, name, Some(target), frozen)) = own.iter().find(|one| one.2.is_some()) {
             // A move is in progress. If its target is down or drained by now, cancel the move, so
             // that the next round chooses another target.
             let has_better = frozen.is_none() && !targets.is_empty() && !targets.contains(target);
             return if has_better {
-                self.request_move(*id, name, None, STEP).await
+                self.request_move(*id, name, None, STEP_CTX).await
             } else {
                 Ok(())
             };
@@ -179,7 +183,8 @@ impl PlacementDriver {
         // A keyspace that fits nowhere does not hold up the others.
         let mut first_error = None;
         for (id, name, ..) in &own {
-            match self.request_move(*id, name, targets.first().copied().or(Some(0)), STEP).await {
+            match self.request_move(*id, name, targets.first().copied().or(Some(0)), STEP_CTX).await
+            {
                 Ok(()) => return Ok(()),
                 Err(error @ Error::Invalid(_)) => _ = first_error.get_or_insert(error),
                 Err(error) => return Err(error),
@@ -189,7 +194,7 @@ impl PlacementDriver {
     }
 
     /// The active shards that serve, ordered by free memory, the most first.
-    fn targets_by_room(&self, active: u32) -> Vec<u32> {
+    fn targets_by_free_memory(&self, active: u32) -> Vec<u32> {
         let heard = self.router.heard.lock();
         let mut all: Vec<_> =
             heard.range(..active).filter(|(_, it)| it.serving().is_ok()).collect();

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The keyspaces that stay on shard 0, because every node needs them.
-pub(super) const SCRIPTS: [&str; 2] = [SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE];
+pub(super) const SCRIPT_KEYSPACES: [&str; 2] = [SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE];
 
 impl PlacementDriver {
     /// Checks that a shard may get a keyspace: it exists, serves, and is active. Returns its
@@ -187,7 +187,7 @@ fn not_begun(error: Error) -> Error {
 
 /// Refuses the keyspaces that must stay on shard 0.
 fn check_may_leave(name: &str) -> Result<()> {
-    if name != DEFAULT_KEYSPACE_NAME && !SCRIPTS.contains(&name) {
+    if name != DEFAULT_KEYSPACE_NAME && !SCRIPT_KEYSPACES.contains(&name) {
         return Ok(());
     }
     Err(Error::Invalid(format!(

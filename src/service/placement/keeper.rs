@@ -29,8 +29,8 @@ use crate::{
         Ctx,
         response::accepted,
         routing::{
-            learning::{ROUND, STEP, is_news},
-            reports::{LEVEL, REPORT_TIMEOUT},
+            learning::{POLL_INTERVAL, STEP_CTX, is_news},
+            reports::{REPORT_TIMEOUT, SHARDS_LEVEL},
         },
     },
     state::{Command, Operation, ShardStep, ShardTable, codec::encode_command},
@@ -39,7 +39,7 @@ use crate::{
 impl PlacementDriver {
     /// Polls the other shards, and runs all tasks of placement. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let mut rounds = interval(ROUND);
+        let mut rounds = interval(POLL_INTERVAL);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut followed, mut following) = (BTreeSet::new(), FuturesUnordered::new());
         let follow = async {
@@ -102,20 +102,22 @@ impl PlacementDriver {
         if !self.router.with_table(differs).unwrap_or(addresses.len() > 1) {
             return Ok(());
         }
-        if self.router.replica().feature_level() < LEVEL {
+        if self.router.replica().feature_level() < SHARDS_LEVEL {
             // Shard 0 serves alone until its upgrade is finished.
             let why = "a member runs a release without shards";
             return if shard == 0 { Ok(()) } else { Err(Error::Unimplemented(why.into())) };
         }
         let count = addresses.len().max(1);
         let command = Command::new(Operation::SetShards { shard, cluster, addresses });
-        accepted(node.propose_own(encode_command(&command), Instant::now() + STEP.timeout).await?)?;
+        accepted(
+            node.propose_own(encode_command(&command), Instant::now() + STEP_CTX.timeout).await?,
+        )?;
         tracing::info!(shard, shards = count, "the log has the addresses of the shards");
         Ok(())
     }
 
     /// Returns once the data of this node turn out to belong to another shard.
-    pub async fn wrong_number(&self, node: &Node) -> Error {
+    pub async fn wait_for_shard_mismatch(&self, node: &Node) -> Error {
         let mut changes = node.state().changes();
         loop {
             let found = {
@@ -141,10 +143,10 @@ impl PlacementDriver {
     /// Polls a shard until it is removed from the installation. Returns its number.
     async fn follow(&self, shard: u32) -> u32 {
         while self.router.others().contains(&shard) {
-            if let Err(error) = self.hear(shard).await {
+            if let Err(error) = self.poll_shard(shard).await {
                 tracing::debug!(shard, %error, "another shard is unreachable");
             }
-            tokio::join!(sleep(ROUND), self.router.save_contacts(shard, STEP.timeout));
+            tokio::join!(sleep(POLL_INTERVAL), self.router.save_contacts(shard, STEP_CTX.timeout));
         }
         self.router.heard.lock().remove(&shard);
         self.router.links.set(shard, &[], &[]);
@@ -153,7 +155,7 @@ impl PlacementDriver {
 
     /// Asks a shard for its report once, and fences this node if the report shows that its cluster
     /// was replaced. The leader also proposes the steps that follow from the report.
-    async fn hear(&self, shard: u32) -> Result<()> {
+    async fn poll_shard(&self, shard: u32) -> Result<()> {
         // Read before the call, so that the other shard's table (`told`) is the later one.
         let own = self.router.host.node().and_then(|node| node.state().read().told());
         let recovery_age_ms = self.router.recovery_age_ms();
@@ -178,7 +180,8 @@ impl PlacementDriver {
                 ShardStep::Admit { .. } if planted::has(Bug::ReplacedReturns) => {}
                 ShardStep::Admit { cluster, replaces: Some(known), .. } => {
                     // Wiped nodes can bootstrap an empty cluster beside the one that serves.
-                    if !own.is_replaced(*known) && self.router.has_quorum(shard, *known, STEP).await
+                    if !own.is_replaced(*known)
+                        && self.router.has_quorum(shard, *known, STEP_CTX).await
                     {
                         return Ok(());
                     }
@@ -192,7 +195,7 @@ impl PlacementDriver {
                 }
                 _ => {}
             }
-            self.router.step(step, STEP).await?;
+            self.router.step(step, STEP_CTX).await?;
         }
         Ok(())
     }

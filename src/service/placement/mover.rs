@@ -29,7 +29,7 @@ use crate::{
         Ctx, Repeat,
         routing::{
             disks::check_disks,
-            learning::{ROUND, STEP},
+            learning::{POLL_INTERVAL, STEP_CTX},
             obstacles::{KEY_FOLLOWS, Obstacle},
             outages::cause,
         },
@@ -47,18 +47,18 @@ threshold! {
     const LEAST_BYTES = 16 * 1024, at least 64;
 }
 /// The timeout of a batch before the freeze. The target may have to elect a leader.
-const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
+const BATCH_CTX: Ctx = Ctx::within(Duration::from_secs(10));
 /// The initial pause after a batch, as a multiple of the batch's duration. It leaves time for
 /// clients.
 const REST: f64 = 1.0;
 /// The first round continues in a new snapshot once the old one retains 1/32 of the usable memory.
-const RETAINED_PART: u64 = 32;
+const RETAINED_DIVISOR: u64 = 32;
 threshold! {
     /// Each such copy is for at least so many bytes of further keys.
     const LEAST_STEP_BYTES = 4 * 1024 * 1024, at least 4096;
 }
 /// How long a call to the target may block this shard's writes, which wait for the copy's memory.
-const BLOCKING: Duration = Duration::from_secs(1);
+const MAX_WRITE_STALL: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -161,7 +161,7 @@ impl PlacementDriver {
         while let Some((target, frozen)) = self.destination(whole).filter(|_| node.is_leader()) {
             let moved = if let Some(number) = frozen {
                 self.decide(whole, number, target).await
-            } else if let Ok(_turn) = timeout(ROUND, turn.acquire()).await {
+            } else if let Ok(_turn) = timeout(POLL_INTERVAL, turn.acquire()).await {
                 // `acquire` queues, so this move gets the turn before the next partition does.
                 self.copy(node, whole, target, &mut throttle).await
             } else {
@@ -177,7 +177,7 @@ impl PlacementDriver {
                 tracing::warn!(keyspace, target, why, "the move of a keyspace is stalled");
             }
             let is_frozen = self.destination(whole).is_some_and(|(_, frozen)| frozen.is_some());
-            sleep(if is_frozen { ROUND / 10 } else { FAILURE_PAUSE }).await;
+            sleep(if is_frozen { POLL_INTERVAL / 10 } else { FAILURE_PAUSE }).await;
         }
         self.router.obstacles.moves.lock().remove(&id);
         let shard = self.router.shard_of(id);
@@ -223,12 +223,13 @@ impl PlacementDriver {
 
     /// Has the target drop its copy, which an earlier leader may have made.
     async fn drop_copy(&self, Moved { keyspace, partition }: Moved, target: u32) -> Result<()> {
-        let Some(run) = self.router.ask(target, false, STEP).await?.copy_run(keyspace, partition)
+        let Some(run) =
+            self.router.ask(target, false, STEP_CTX).await?.copy_run(keyspace, partition)
         else {
             return Ok(());
         };
         self.router
-            .step_on(target, ShardStep::DropCopy { keyspace, partition, run }, STEP)
+            .step_on(target, ShardStep::DropCopy { keyspace, partition, run }, STEP_CTX)
             .await
             .map(drop)
     }
@@ -243,7 +244,7 @@ impl PlacementDriver {
         throttle: &mut Throttle,
     ) -> Result<()> {
         self.router
-            .call(target, &Request::LearnFrom(self.router.number), Repeat::Safe, STEP)
+            .call(target, &Request::LearnFrom(self.router.number), Repeat::Safe, STEP_CTX)
             .await?;
         let Moved { keyspace, partition } = moved;
         let run = Some(CopyRun::new(run, 0));
@@ -272,7 +273,7 @@ impl PlacementDriver {
         self.router
             .step(
                 ShardStep::Freeze { keyspace, partition, target, target_revision: copy.revision },
-                STEP,
+                STEP_CTX,
             )
             .await?;
         // A key that has just expired here must not come back on the target, so the decision waits
@@ -320,12 +321,12 @@ impl PlacementDriver {
         let cluster = self.router.with_table(ShardTable::cluster).ok_or(Rejection::OutOfStep)?;
         let step =
             ShardStep::Decide { keyspace, partition, number, shard: self.router.number, cluster };
-        match self.router.step_on(target, step, STEP).await {
+        match self.router.step_on(target, step, STEP_CTX).await {
             // It may have decided before.
             Ok(_) | Err(Error::Rejected(Rejection::OutOfStep)) => {}
             Err(error) => return Err(error),
         }
-        self.router.learn(self.router.ask(target, false, STEP).await?, STEP).await?;
+        self.router.learn(self.router.ask(target, false, STEP_CTX).await?, STEP_CTX).await?;
         match self.destination(moved) {
             Some((_, frozen)) if frozen == Some(number) => Err(Rejection::OutOfStep.into()),
             _ => Ok(()),
@@ -353,12 +354,13 @@ impl Copying<'_> {
     /// clocks drift during a long copy. The offset errs on the late side. Returns how much later a
     /// key may expire on the target than here.
     async fn compare_clocks(&mut self) -> Result<Duration> {
-        let (hold, ahead) = (Hold::frozen(), self.driver.router.clock_ahead_ms(self.target, STEP));
-        let (least, most) = unless_in_the_way(&hold, ahead).await?.into_inner();
+        let (hold, ahead) =
+            (Hold::frozen(), self.driver.router.clock_ahead_ms(self.target, STEP_CTX));
+        let (least, most) = unless_blocking_writes(&hold, ahead).await?.into_inner();
         self.run.iter_mut().for_each(|run| run.set_later_ms(most));
         self.latest_ms = self.latest_ms.max(most);
         let late_ms = u64::try_from(self.latest_ms.saturating_sub(least)).unwrap_or(0);
-        Ok(Duration::from_millis(late_ms).min(STEP.timeout))
+        Ok(Duration::from_millis(late_ms).min(STEP_CTX.timeout))
     }
 
     /// Sends the difference between the target's copy and the present state, unless the round
@@ -370,7 +372,7 @@ impl Copying<'_> {
             (machine.departing(self.moved.keyspace, self.moved.partition), machine.limits().budget)
         };
         // `released` counts the bytes that the state has replaced, which the snapshot may retain.
-        let most = *released.borrow() + budget / RETAINED_PART;
+        let most = *released.borrow() + budget / RETAINED_DIVISOR;
         let must_pause = move |bytes| {
             LEAST_STEP_BYTES.reached_if(
                 budget > 0 && bytes >= LEAST_STEP_BYTES.get() as u64 && *released.borrow() > most,
@@ -403,14 +405,14 @@ impl Copying<'_> {
             MAX_BATCH_BYTES.note_if(|| bytes > batch_bytes && batch_bytes >= MAX_BATCH_BYTES.get());
             let large_key = batch.large_key();
             let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(batch))));
-            let ctx = if is_frozen { STEP } else { BATCH };
+            let ctx = if is_frozen { STEP_CTX } else { BATCH_CTX };
             let written = self.driver.router.write_on(self.target, command, Repeat::Safe, ctx);
-            self.revision = match (unless_in_the_way(&hold, written).await, large_key) {
+            self.revision = match (unless_blocking_writes(&hold, written).await, large_key) {
                 (Err(Error::Invalid(why)), Some(key)) => return Err(self.too_large(&key, &why)),
                 (written, _) => written?.revision,
             };
             // The pause is bounded: a slow batch usually means a slow disk, which no pause helps.
-            rest = begun.elapsed().min(ROUND / 5).mul_f64(throttle.rest);
+            rest = begun.elapsed().min(POLL_INTERVAL / 5).mul_f64(throttle.rest);
             self.driver.router.obstacles.moves.lock().remove(&self.moved.keyspace);
         }
         self.run = making.await.ok().flatten();
@@ -432,10 +434,13 @@ impl Copying<'_> {
 
 /// Waits for the target's `answer`. Fails if that takes long while this shard's writes wait for the
 /// memory that the copy retains (`hold`).
-async fn unless_in_the_way<T>(hold: &Hold, answer: impl Future<Output = Result<T>>) -> Result<T> {
+async fn unless_blocking_writes<T>(
+    hold: &Hold,
+    answer: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let mut answer = pin!(answer);
     loop {
-        match timeout(BLOCKING, &mut answer).await {
+        match timeout(MAX_WRITE_STALL, &mut answer).await {
             Ok(answer) => return answer,
             Err(_) if hold.is_in_the_way() => {
                 return Err(Error::ResourceExhausted(

@@ -8,7 +8,7 @@ use super::{PlacementDriver, status::Reports};
 use crate::{
     history::Kind,
     service::routing::{
-        learning::{ROUND, STEP},
+        learning::{POLL_INTERVAL, STEP_CTX},
         obstacles::hide_key,
         reports::counts,
     },
@@ -68,10 +68,10 @@ impl PlacementDriver {
             return;
         }
         loop {
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
             let leads = self.router.host.node().is_some_and(|node| node.is_leader());
             if !leads || known.is_none() && self.router.with_table(|_| ()).is_some() {
-                let is_current = leads && self.router.catch_up(STEP).await.is_ok();
+                let is_current = leads && self.router.catch_up(STEP_CTX).await.is_ok();
                 known = self.router.with_table(ended_moves).filter(|_| is_current);
                 continue;
             }

@@ -24,14 +24,14 @@ use crate::{
     error::{Error, Rejection},
     history::size,
     raft::Node,
-    service::routing::{learning::ROUND, obstacles::Obstacle, reports::Heard},
+    service::routing::{learning::POLL_INTERVAL, obstacles::Obstacle, reports::Heard},
     state::{Placement, Policy, ShardTable},
 };
 
 /// The most shards from which a shard receives partitions at a time.
 const MAX_SOURCES: usize = 2;
 /// Moves leave 1/10 of the max memory of a keyspace that cannot evict free for clients.
-const FREE_PART: u64 = 10;
+const FREE_DIVISOR: u64 = 10;
 
 /// The pause after a copy has not fitted into its target, where it may have evicted keys.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl PlacementDriver {
                 && node.is_leader()
             {
                 join_all(all.into_iter().map(decide)).await;
-                sleep(ROUND / 10).await;
+                sleep(POLL_INTERVAL / 10).await;
             }
         }
     }
@@ -161,7 +161,7 @@ fn moved(placement: &Placement<'_>) -> Moved {
 
 /// The most bytes to which moves fill a keyspace that cannot evict.
 pub(super) fn usable(cap: u64) -> u64 {
-    if cap == 0 { u64::MAX } else { cap - cap / FREE_PART }
+    if cap == 0 { u64::MAX } else { cap - cap / FREE_DIVISOR }
 }
 
 /// Checks that the partition `one`, of size `bytes`, may begin to move to `target`. `heard` has the

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 
 use super::PlacementDriver;
-use crate::{error::Result, service::routing::learning::STEP, state::RecoveryPreview};
+use crate::{error::Result, service::routing::learning::STEP_CTX, state::RecoveryPreview};
 
 /// What a recovery of this node would keep.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ impl PlacementDriver {
     pub async fn plan_recovery(&self) -> Result<RecoveryPlan> {
         let (node, others) = (self.router.node()?, self.router.others());
         let answers =
-            join_all(others.iter().map(|shard| self.router.ask(*shard, false, STEP))).await;
+            join_all(others.iter().map(|shard| self.router.ask(*shard, false, STEP_CTX))).await;
         let silent = others.iter().zip(&answers).filter(|(_, answer)| answer.is_err());
         let silent = silent.map(|(shard, _)| *shard).collect();
         let told: Vec<_> = answers.into_iter().flatten().collect();

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{PlacementDriver, commands::SCRIPTS, rebalance::usable};
+use super::{PlacementDriver, commands::SCRIPT_KEYSPACES, rebalance::usable};
 use crate::{
     error::{Bounded, Error, Rejection, Result},
     history::size,
@@ -46,7 +46,7 @@ impl PlacementDriver {
         ctx: Ctx,
     ) -> Result<()> {
         let begun = Instant::now();
-        if SCRIPTS.contains(&name) {
+        if SCRIPT_KEYSPACES.contains(&name) {
             return Err(Error::Invalid(format!(
                 "the keyspace {name} cannot be spread, because every node reads it on shard 0; \
                  spread the keyspace that has the data"

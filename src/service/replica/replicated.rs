@@ -351,7 +351,7 @@ impl ReplicatedCache {
     }
 
     /// Waits until this node has applied a revision.
-    async fn reach(&self, revision: u64, deadline: Instant) -> Result<()> {
+    async fn wait_for_revision(&self, revision: u64, deadline: Instant) -> Result<()> {
         let state = self.node.state();
         timeout_at(deadline, state.wait_revision(revision)).await.map_err(|_| {
             let applied = state.read().revision();
@@ -632,7 +632,7 @@ impl Cache for ReplicatedCache {
             }
             Consistency::Local { min_revision, max_staleness } => {
                 self.check_caught_up(&query)?;
-                self.reach(min_revision, deadline).await?;
+                self.wait_for_revision(min_revision, deadline).await?;
                 self.check_freshness(max_staleness)?;
                 if max_staleness.is_some()
                     && let Some(index) = self.node.leader_view().reported_index()

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 
 use super::{
     Router,
-    learning::STEP,
+    learning::STEP_CTX,
     link::Repeat,
     unreadable,
     wire::{decode, encode},
@@ -99,7 +99,7 @@ impl Router {
             return Some(changes);
         }
         let request = &Request::LastChanges(read_changes(ranges, Some(after)));
-        let ask = |shard| self.call(shard, request, Repeat::Safe, STEP);
+        let ask = |shard| self.call(shard, request, Repeat::Safe, STEP_CTX);
         let mut answers: FuturesUnordered<_> = self.others().into_iter().map(ask).collect();
         while let Some(answer) = answers.next().await {
             if let Ok(Some(changes)) = answer.and_then(changes_in) {

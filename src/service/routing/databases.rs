@@ -63,7 +63,7 @@ impl Router {
     ///
     /// # Errors
     /// `NoKeyspace` for an unused database, and `Unavailable` if shard 0 does not serve.
-    pub(super) async fn unless_unused(&self, name: &str, id: u32, ctx: Ctx) -> Result<u32> {
+    pub(super) async fn resolve_used_database(&self, name: &str, id: u32, ctx: Ctx) -> Result<u32> {
         if self.is_used_database(id) {
             return Ok(id);
         }

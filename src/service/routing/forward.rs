@@ -17,7 +17,7 @@ use crate::{
 /// The pause when shards redirect to each other, because one has not learned of a move yet.
 const CIRCLE_PAUSE: Duration = Duration::from_millis(2);
 /// The most time that a refused request spends on learning where the partitions are.
-const LEARNING: Duration = Duration::from_millis(200);
+const LEARN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Runs a request on the shard that has its keyspace: `route!(here, shard => elsewhere)`.
 ///
@@ -211,7 +211,7 @@ impl Router {
                 }
                 Err(error) if error.apart().is_some() => {
                     // The caller splits its request in fewer steps if its map is current.
-                    let soon = Ctx::within(ctx.remaining(begun).timeout.min(LEARNING));
+                    let soon = Ctx::within(ctx.remaining(begun).timeout.min(LEARN_TIMEOUT));
                     drop(Box::pin(self.learn_from(shard, soon)).await);
                     return Err(error);
                 }

@@ -20,15 +20,15 @@ use crate::{
 };
 
 /// The interval at which background tasks check the settings and the table, and poll other shards.
-pub(crate) const ROUND: Duration = Duration::from_millis(250);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The request context, with its timeout, of a step or a call that a background task makes.
-pub(crate) const STEP: Ctx = Ctx::within(Duration::from_secs(3));
+pub(crate) const STEP_CTX: Ctx = Ctx::within(Duration::from_secs(3));
 
 impl Router {
     /// Returns once this node leads, after a pause.
     pub(crate) async fn next_round_as_leader(&self) -> &Arc<Node> {
         loop {
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
             if let Some(node) = self.host.node().filter(|node| node.is_leader()) {
                 return node;
             }

@@ -138,9 +138,9 @@ struct Calls {
 }
 
 /// A guard that removes the call with this id from the waiting ones, also if its caller gives up.
-struct Awaited<'a>(&'a OpenLink, u64);
+struct CallGuard<'a>(&'a OpenLink, u64);
 
-impl Drop for Awaited<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.0.calls.lock().waiting.remove(&self.1);
     }
@@ -275,7 +275,7 @@ impl Link {
             calls.waiting.insert(call.id, caller);
             open.outbox.push(&call, None);
         }
-        let _awaited = Awaited(&open, call.id);
+        let _awaited = CallGuard(&open, call.id);
         let (shard, acknowledges) = (call.shard, acknowledges_write(call.request.as_ref()));
         drop(call);
         let answer = match timeout_at(deadline, reply).await {

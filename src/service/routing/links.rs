@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// For this long after a node has failed, other nodes are preferred.
-const DISTRUST: Duration = Duration::from_secs(3);
+const AVOID_AFTER_FAILURE: Duration = Duration::from_secs(3);
 /// The pause before a node is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -114,8 +114,9 @@ impl Links {
     fn best(&self, shard: u32) -> Option<(Arc<Link>, bool)> {
         let by_shard = self.by_shard.read();
         let links = by_shard.get(&shard)?;
-        let is_trusted =
-            |link: &&Arc<Link>| link.failed_at.lock().is_none_or(|at| at.elapsed() >= DISTRUST);
+        let is_trusted = |link: &&Arc<Link>| {
+            link.failed_at.lock().is_none_or(|at| at.elapsed() >= AVOID_AFTER_FAILURE)
+        };
         match links.iter().find(is_trusted) {
             Some(link) => Some((Arc::clone(link), false)),
             None => links

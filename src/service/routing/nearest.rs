@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 
 use super::{
     Router,
-    learning::ROUND,
+    learning::POLL_INTERVAL,
     link::{Failed, Link},
     wire::consistency_of,
 };
@@ -74,7 +74,7 @@ impl Router {
     /// Measures the round trips to the members of the other shards, for ever.
     pub(crate) async fn measure_distances(&self) {
         loop {
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
             let is_replica = is_read_replica(self.host.peers().local_node().incarnation);
             if is_replica || self.local_reads.are_used.load(Relaxed) {
                 join_all(self.others().into_iter().map(|shard| self.measure(shard))).await;

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// How long a shard must be down before its requests are refused. No election takes this long.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LONG_OUTAGE: Duration = Duration::from_secs(5);
 /// How long a request waits for a sign that the shard has just come back, before it is refused.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 
@@ -57,7 +57,7 @@ impl Router {
     fn long_outage(&self, shard: u32, needs_quorum: bool) -> Option<Error> {
         let heard = self.heard.lock();
         let heard = heard.get(&shard).filter(|heard| needs_quorum || heard.silence.is_some())?;
-        let outage = heard.outage.as_ref().filter(|outage| outage.since.elapsed() >= PATIENCE);
+        let outage = heard.outage.as_ref().filter(|outage| outage.since.elapsed() >= LONG_OUTAGE);
         outage.map(|outage| outage.error.clone())
     }
 

@@ -33,7 +33,7 @@ pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member that has not answered its leader for so long counts as down.
 const SILENT: Duration = Duration::from_secs(2);
 /// The feature level that has shards.
-pub(crate) const LEVEL: u32 = 3;
+pub(crate) const SHARDS_LEVEL: u32 = 3;
 
 /// The last report of another shard, and whether that shard is reachable.
 #[derive(Default)]
@@ -206,7 +206,8 @@ impl Router {
             return Some("it has no leader; make sure that a majority of its nodes runs".into());
         }
         let Some(table) = self.with_table(ShardTable::clone) else {
-            let is_held = node.state().read().is_open() && self.replica().feature_level() < LEVEL;
+            let is_held =
+                node.state().read().is_open() && self.replica().feature_level() < SHARDS_LEVEL;
             return (is_held && self.are_several()).then(|| {
                 "it can still roll back to a release without shards; once all its nodes run this \
                  release, run `larder upgrade finish`"

@@ -161,7 +161,7 @@ impl Routed {
     async fn read_anywhere(&self, query: Query, fresh: Consistency, ctx: Ctx) -> Result<Answer> {
         let (router, begun) = (&self.router, Instant::now());
         if query == Query::Sessions && router.number != 0 {
-            return router.sessions_of_first(ctx).boxed().await;
+            return router.sessions_of_shard_0(ctx).boxed().await;
         }
         let mut answer = route!(
             self.read_here(&query, fresh, ctx.remaining(begun)).await,
@@ -229,13 +229,13 @@ impl Routed {
     }
 
     /// Reads the state at the time of the call, or later if the keyspace moves.
-    async fn read_soon(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+    async fn read_at_call_anywhere(&self, query: Query, ctx: Ctx) -> Result<Answer> {
         self.router.check_fence()?;
         if self.router.serves(0) == Err(Rejection::NotOpen) {
             return Err(Rejection::NotOpen.into());
         }
         match self.router.local()?.read_at_call(query.clone(), ctx).await {
-            Err(Error::Rejected(rejection)) if rejection.passes() => {
+            Err(Error::Rejected(rejection)) if rejection.is_transient() => {
                 self.read_anywhere(query, Consistency::Linearizable, ctx).await
             }
             read => read,
@@ -265,7 +265,7 @@ impl Routed {
         if !is_database(id) {
             return Ok(id);
         }
-        router.unless_unused(name, id, ctx.remaining(begun)).boxed().await
+        router.resolve_used_database(name, id, ctx.remaining(begun)).boxed().await
     }
 }
 
@@ -323,7 +323,7 @@ impl Cache for Routed {
 
     fn read_at_call<'a: 'f, 'f>(&'a self, query: Query, ctx: Ctx) -> BoxFuture<'f, Result<Answer>> {
         match self.router.are_several() {
-            true => self.read_soon(query, ctx).boxed(),
+            true => self.read_at_call_anywhere(query, ctx).boxed(),
             false => self.router.call_local(|cache| cache.read_at_call(query, ctx)),
         }
     }

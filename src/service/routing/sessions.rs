@@ -10,7 +10,7 @@ use futures::future::join_all;
 
 use super::{
     Router,
-    learning::STEP,
+    learning::STEP_CTX,
     link::Repeat,
     wire::{decode, encode},
 };
@@ -70,7 +70,7 @@ impl Router {
     }
 
     /// Answers [`ListSessions`] with the sessions of shard 0.
-    pub(super) async fn sessions_of_first(&self, ctx: Ctx) -> Result<Answer> {
+    pub(super) async fn sessions_of_shard_0(&self, ctx: Ctx) -> Result<Answer> {
         let pb::Sessions { open, revision, clock_ms } =
             self.ask_for_sessions(Vec::new(), ctx).await?;
         let now = self.replica().now().unwrap_or(UnixMillis(clock_ms));
@@ -136,17 +136,17 @@ impl Router {
 
     /// Reports this shard's sessions to shard 0, and forgets those that have ended there.
     async fn compare_sessions(&self) -> Result<()> {
-        let used = self.own_sessions(Consistency::LOCAL, STEP).await?.open;
+        let used = self.own_sessions(Consistency::LOCAL, STEP_CTX).await?.open;
         if used.is_empty() {
             return Ok(());
         }
         let mut ended: Vec<u64> = used.iter().map(|one| one.id).collect();
-        let open = self.ask_for_sessions(used, STEP).await?.open;
+        let open = self.ask_for_sessions(used, STEP_CTX).await?.open;
         ended.retain(|id| open.binary_search_by_key(id, |one| one.id).is_err());
         if ended.is_empty() {
             Ok(())
         } else {
-            self.step(ShardStep::ForgetSessions(ended), STEP).await
+            self.step(ShardStep::ForgetSessions(ended), STEP_CTX).await
         }
     }
 }

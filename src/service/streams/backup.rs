@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The most attempts to collect a complete head while keyspaces move.
-const MOST_LOOKS: usize = 3;
+const MAX_HEAD_ATTEMPTS: usize = 3;
 
 /// Which shards and keyspaces a backup covers.
 pub(crate) struct BackupScope {
@@ -165,7 +165,7 @@ async fn included(router: &Router, without: &[u32], ctx: Ctx) -> Result<Vec<u32>
 async fn head_of_all(streams: &ShardStreams, without: &[u32], ctx: Ctx) -> Result<Head> {
     let router = streams.router()?;
     let everything = Lacking::default();
-    for _ in 0..MOST_LOOKS {
+    for _ in 0..MAX_HEAD_ATTEMPTS {
         let (before, mut heads) = (streams.cluster.all_keyspaces(), Vec::new());
         for shard in included(router, without, ctx).await? {
             heads.push(match shard == router.number() {
@@ -202,7 +202,7 @@ async fn head_of_all(streams: &ShardStreams, without: &[u32], ctx: Ctx) -> Resul
 
 /// Asks another shard for the head of its backup.
 async fn head_of(streams: &ShardStreams, shard: u32, ctx: Ctx) -> Result<Head> {
-    let mut backup = OfShard::open(streams, shard, true, &Lacking::default(), ctx).await?;
+    let mut backup = ShardBackup::open(streams, shard, true, &Lacking::default(), ctx).await?;
     let mut decoder = Decoder::default();
     while let Some(bytes) = backup.next().await? {
         decoder.push(&bytes);
@@ -220,13 +220,13 @@ fn keep_moving() -> Error {
 }
 
 /// The backup of one shard.
-enum OfShard {
+enum ShardBackup {
     Own(RunningBackup),
     /// The number of another shard, and its stream.
     Other(u32, Box<RemoteStream<pb::BackupResponse>>),
 }
 
-impl OfShard {
+impl ShardBackup {
     async fn open(
         streams: &ShardStreams,
         shard: u32,
@@ -256,7 +256,7 @@ struct AllShards {
     /// Merges the shards' backups into one, and tracks what is still missing.
     joining: Joining,
     /// The backup that is being read.
-    present: Option<OfShard>,
+    present: Option<ShardBackup>,
     /// The shards whose turn has not come.
     later: VecDeque<u32>,
     without: Vec<u32>,
@@ -280,7 +280,7 @@ impl AllShards {
         let router = streams.router()?;
         let joining =
             Joining::begin(head_of_all(streams, &without, ctx).await?).map_err(backup_failed)?;
-        let present = Some(OfShard::Own(
+        let present = Some(ShardBackup::Own(
             streams.begin_shard_backup(permit, Some(&joining.lacking()), ctx).await?,
         ));
         let all = included(router, &without, ctx).await?.into_iter();
@@ -298,11 +298,11 @@ impl AllShards {
                 self.present = Some(match shard == streams.cluster.shard() {
                     true => {
                         let permit = streams.admission.backup()?;
-                        OfShard::Own(
+                        ShardBackup::Own(
                             streams.begin_shard_backup(permit, Some(&lacking), self.ctx).await?,
                         )
                     }
-                    false => OfShard::open(streams, shard, false, &lacking, self.ctx).await?,
+                    false => ShardBackup::open(streams, shard, false, &lacking, self.ctx).await?,
                 });
                 continue;
             };

@@ -184,7 +184,7 @@ impl<L: LocalScan> MergedScan<L> {
                     }
                     // Retry. The caller would take this for a redirect of the whole keyspace.
                     Err(error) if error.elsewhere().is_some() => {}
-                    Err(error) if may_pass(&error) => obstacle = error,
+                    Err(error) if may_retry(&error) => obstacle = error,
                     Err(error) => return Err(error),
                 }
             }
@@ -208,7 +208,7 @@ impl<L: LocalScan> MergedScan<L> {
                 self.pieces.swap_remove(at);
             } else if let Err(error) = self.pieces[at].read(self.ctx).await {
                 self.breaks += 1;
-                if !may_pass(&error) || self.is_within_key || self.breaks > MOST_BREAKS {
+                if !may_retry(&error) || self.is_within_key || self.breaks > MOST_BREAKS {
                     return Err(error);
                 }
                 let partitions = self.pieces.swap_remove(at).partitions;
@@ -262,9 +262,9 @@ impl<L: LocalScan> MergedScan<L> {
 }
 
 /// Whether another attempt may open or continue a piece.
-fn may_pass(error: &Error) -> bool {
+fn may_retry(error: &Error) -> bool {
     match error {
-        Error::Rejected(rejection) => rejection.passes(),
+        Error::Rejected(rejection) => rejection.is_transient(),
         error => matches!(error, Error::Unavailable(_) | Error::PageExpired { .. }),
     }
 }

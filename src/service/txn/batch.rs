@@ -66,9 +66,9 @@ use crate::{
 };
 
 /// How long a batch starts further transactions. The rest wait for the next batch.
-const LONGEST: Duration = Duration::from_millis(10);
+const MAX_BATCH_TIME: Duration = Duration::from_millis(10);
 /// The same during a turn, for which plain writes wait too.
-const LONGEST_TURN: Duration = Duration::from_millis(5);
+const MAX_TURN_TIME: Duration = Duration::from_millis(5);
 /// The least share of that time for a transaction with several commands.
 const LEAST_SHARE: Duration = Duration::from_millis(2);
 /// The time slice of a batch. After it, other tasks of the thread run.
@@ -158,9 +158,10 @@ impl Lanes {
         term: Option<u64>,
         has_turn: bool,
         conflicts: impl Fn(&OptimisticTxn) -> bool,
-    ) -> (Ran, usize) {
-        let (begun, longest) = (Instant::now(), if has_turn { LONGEST_TURN } else { LONGEST });
-        let (mut ran, mut slice, mut answered) = (Ran::new(), begun, 0);
+    ) -> (ExecutedTxns, usize) {
+        let (begun, longest) =
+            (Instant::now(), if has_turn { MAX_TURN_TIME } else { MAX_BATCH_TIME });
+        let (mut ran, mut slice, mut answered) = (ExecutedTxns::new(), begun, 0);
         while let Some(mut next) = self.next() {
             let started = Instant::now();
             // If the first transaction uses a hot key, the others would probably run in vain too.
@@ -209,7 +210,7 @@ impl Lanes {
 }
 
 /// The transactions that have run, with their answers.
-type Ran = VecDeque<(WaitingTxn, Bytes)>;
+type ExecutedTxns = VecDeque<(WaitingTxn, Bytes)>;
 
 /// How a batch without writes proves that its copy was current.
 enum Proof {
@@ -223,7 +224,7 @@ enum Proof {
 }
 
 /// Answers the transactions of a batch. Returns an empty queue, because none must run again.
-fn reply(ran: Ran, revision: &Result<u64>) -> VecDeque<WaitingTxn> {
+fn reply(ran: ExecutedTxns, revision: &Result<u64>) -> VecDeque<WaitingTxn> {
     for (waiting, answer) in ran {
         waiting.answer(revision.clone().map(|revision| TxnResult { revision, answer }));
     }
@@ -231,7 +232,7 @@ fn reply(ran: Ran, revision: &Result<u64>) -> VecDeque<WaitingTxn> {
 }
 
 /// Drops the answers, and returns the transactions to run again.
-fn again(ran: Ran) -> VecDeque<WaitingTxn> {
+fn to_retry(ran: ExecutedTxns) -> VecDeque<WaitingTxn> {
     ran.into_iter().map(|(one, _)| one).collect()
 }
 
@@ -281,9 +282,9 @@ impl Frontend {
         let (queues, mut in_flight) = (&self.batch_queues, InFlight::default());
         loop {
             // In this order: collect a finished batch, wait for a free slot, start the next batch,
-            // stop if idle, or wait. `again` are the transactions that must run again.
-            let again = if let Some(again) = in_flight.next().now_or_never().flatten() {
-                again
+            // stop if idle, or wait. `to_retry` are the transactions that must run again.
+            let to_retry = if let Some(to_retry) = in_flight.next().now_or_never().flatten() {
+                to_retry
             } else if in_flight.is_full() {
                 in_flight.next().await.unwrap_or_default()
             } else if let Some((txns, turn)) =
@@ -297,13 +298,13 @@ impl Frontend {
                 return;
             } else {
                 tokio::select! {
-                    again = in_flight.next() => again.unwrap_or_default(),
+                    to_retry = in_flight.next() => to_retry.unwrap_or_default(),
                     () = arrived.notified() => continue,
                 }
             };
-            if !again.is_empty() {
+            if !to_retry.is_empty() {
                 queues.note_conflict(&keyspace);
-                queues.put_back(&keyspace, again);
+                queues.put_back(&keyspace, to_retry);
             }
         }
     }
@@ -392,9 +393,9 @@ impl Frontend {
             drop(optimistic);
             let may_take_turn = term.is_some() && !self.batch_queues.is_contended(keyspace);
             self.batch_queues.note_conflict(keyspace);
-            self.batch_queues.put_back(keyspace, again(ran));
-            while !may_take_turn && let Some(again) = in_flight.next().await {
-                self.batch_queues.put_back(keyspace, again);
+            self.batch_queues.put_back(keyspace, to_retry(ran));
+            while !may_take_turn && let Some(to_retry) = in_flight.next().await {
+                self.batch_queues.put_back(keyspace, to_retry);
             }
             return VecDeque::new();
         }
@@ -411,8 +412,8 @@ impl Frontend {
             _ => async move { frontend.commit(id, optimistic, ran, term, ctx).await }.boxed(),
         };
         // The first poll queues the batch's command, which must happen before its turn ends.
-        if let Poll::Ready(again) = futures::poll!(&mut finish) {
-            return again;
+        if let Poll::Ready(to_retry) = futures::poll!(&mut finish) {
+            return to_retry;
         }
         drop(turn);
         let Some(written) = written else { return finish.await };
@@ -426,7 +427,7 @@ impl Frontend {
         &self,
         keyspace: &KeyspaceName,
         optimistic: OptimisticTxn,
-        ran: Ran,
+        ran: ExecutedTxns,
         proof: Proof,
         ctx: Ctx,
     ) -> VecDeque<WaitingTxn> {
@@ -448,7 +449,7 @@ impl Frontend {
                     Err(error) => Err(error),
                 }
             }
-            (Proof::Lease, Some(read)) => self.is_present(keyspace, &read, ctx).await,
+            (Proof::Lease, Some(read)) => self.read_set_holds(keyspace, &read, ctx).await,
             (Proof::Lease, None) => Ok(false),
         };
         match confirmed {
@@ -467,7 +468,7 @@ impl Frontend {
         &self,
         id: u32,
         optimistic: OptimisticTxn,
-        ran: Ran,
+        ran: ExecutedTxns,
         term: Option<u64>,
         ctx: Ctx,
     ) -> VecDeque<WaitingTxn> {
@@ -495,7 +496,7 @@ impl Frontend {
         });
         let applied = match written.await {
             Ok(applied) => applied,
-            Err(error) if error.apart().is_some() => return again(ran),
+            Err(error) if error.apart().is_some() => return to_retry(ran),
             // A full disk still accepts removals, and a limit may concern only one transaction. So
             // the client's node runs each alone.
             Err(error) if is_disk_full(&error) || matches!(error, Error::Invalid(_)) => {
@@ -511,9 +512,9 @@ impl Frontend {
                 reply(ran, &Ok(applied.revision))
             }
             // A plain write was faster.
-            Outcome::Txn { succeeded: false, .. } => again(ran),
+            Outcome::Txn { succeeded: false, .. } => to_retry(ran),
             // The next batch leaves out the partition that has begun to move.
-            Outcome::Rejected(Rejection::Apart { .. }) => again(ran),
+            Outcome::Rejected(Rejection::Apart { .. }) => to_retry(ran),
             // The batch was rejected. Retry each transaction separately.
             _ if is_shared => {
                 ran.into_iter().map(|(one, _)| WaitingTxn { goes_alone: true, ..one }).collect()

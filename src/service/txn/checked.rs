@@ -26,7 +26,7 @@ use crate::{
 type Check<'a> = &'a dyn Fn(&Extent<'_>, Right) -> Result<()>;
 
 /// The elements that a search of a list compares in one step of the budget.
-const COMPARED: usize = 8;
+const COMPARED_PER_STEP: usize = 8;
 /// The bytes of packed elements whose unpacking counts as one step of the budget.
 const PACKED_BYTES: usize = 16;
 
@@ -167,7 +167,7 @@ impl<'a> CheckedTxn<'a> {
                     .map_or(0, |all| CollectionQuery { value_type, wanted }.cost(&all).steps)
             }
             search if search.is_search() => {
-                search.keys().filter_map(elements).map(|all| all.len() / COMPARED).sum()
+                search.keys().filter_map(elements).map(|all| all.len() / COMPARED_PER_STEP).sum()
             }
             _ => 0,
         };

@@ -228,7 +228,7 @@ impl Frontend {
             let only_reads = optimistic.written(0).next().is_none();
             let found: Vec<_> = if only_reads { optimistic.read().collect() } else { Vec::new() };
             let left = work.extend(ctx).remaining(begun);
-            if !only_reads || self.is_present(keyspace, &found, left).await? {
+            if !only_reads || self.read_set_holds(keyspace, &found, left).await? {
                 break (optimistic, done);
             }
         };
@@ -293,7 +293,7 @@ impl Frontend {
     }
 
     /// Whether a read set still holds, by a linearizable read.
-    pub(crate) async fn is_present(
+    pub(crate) async fn read_set_holds(
         &self,
         keyspace: &KeyspaceName,
         found: &[Compare],

@@ -88,23 +88,23 @@ pub struct Dir<'a>(pub &'a Path);
 impl Dir<'_> {
     /// The authorities to trust.
     pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>> {
-        authorities(&self.0.join(CA), &self.read(CA)?).map_err(|why| self.wrong(CA, &why))
+        authorities(&self.0.join(CA), &self.read(CA)?).map_err(|why| self.file_error(CA, &why))
     }
 
     /// The certificate of the nodes.
     pub fn identity(&self) -> Result<Identity> {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(&self.read(CERTIFICATE)?)
             .collect::<Result<_, _>>()
-            .map_err(|error| self.wrong(CERTIFICATE, &error))?;
+            .map_err(|error| self.file_error(CERTIFICATE, &error))?;
         if chain.is_empty() {
-            return Err(self.wrong(CERTIFICATE, &"it has no certificate"));
+            return Err(self.file_error(CERTIFICATE, &"it has no certificate"));
         }
         let pem = self.read(KEY)?;
         let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| {
             if pem.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED) {
-                return self.wrong(KEY, &"the key is encrypted; decrypt it by `openssl pkey`");
+                return self.file_error(KEY, &"the key is encrypted; decrypt it by `openssl pkey`");
             }
-            self.wrong(KEY, &format!("it has no private key: {error}"))
+            self.file_error(KEY, &format!("it has no private key: {error}"))
         })?;
         Ok(Identity { chain, key })
     }
@@ -112,7 +112,10 @@ impl Dir<'_> {
     /// The tokens in a file; none if it does not exist.
     pub fn tokens(&self, name: &str) -> Result<Vec<String>> {
         let tokens: Vec<String> = tokens_in(&self.text(name)?).map(str::to_owned).collect();
-        tokens.iter().try_for_each(|token| check_token(token)).map_err(|e| self.wrong(name, &e))?;
+        tokens
+            .iter()
+            .try_for_each(|token| check_token(token))
+            .map_err(|e| self.file_error(name, &e))?;
         Ok(tokens)
     }
 
@@ -148,7 +151,7 @@ impl Dir<'_> {
         match fs::read(self.0.join(name)).and_then(text::decode) {
             Ok(text) => Ok(text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            Err(error) => Err(self.wrong(name, &error)),
+            Err(error) => Err(self.file_error(name, &error)),
         }
     }
 
@@ -156,10 +159,10 @@ impl Dir<'_> {
     fn read(&self, name: &str) -> Result<Vec<u8>> {
         // Comments between the certificates may have any encoding.
         let text = fs::read(self.0.join(name)).and_then(|text| Encoding::of(&text).to_utf8(text));
-        text.map_err(|error| self.wrong(name, &error))
+        text.map_err(|error| self.file_error(name, &error))
     }
 
-    fn wrong(&self, name: &str, why: &dyn fmt::Display) -> ClientError {
+    fn file_error(&self, name: &str, why: &dyn fmt::Display) -> ClientError {
         let path: PathBuf = self.0.join(name);
         ClientError::Invalid(format!(
             "cannot use the credentials: {}: {why}; `larder init-keys DIR` creates a credentials \

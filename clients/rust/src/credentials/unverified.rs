@@ -30,7 +30,7 @@ pub(super) fn to_this_machine() -> Result<ClientTls, ClientError> {
         .with_safe_default_protocol_versions()
         .map_err(|error| wrong(&error))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone(provider)))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -39,9 +39,9 @@ pub(super) fn to_this_machine() -> Result<ClientTls, ClientError> {
 
 /// Accepts every certificate whose key the other end has.
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

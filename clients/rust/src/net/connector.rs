@@ -65,10 +65,10 @@ impl fmt::Display for DialError {
 impl std::error::Error for DialError {}
 
 /// Returns the current address as `host:port`, or why it is unknown.
-type Whereto = dyn Fn() -> Result<String, String> + Send + Sync;
+type AddressSource = dyn Fn() -> Result<String, String> + Send + Sync;
 
 /// Returns the IP address where the node was last seen, if any.
-type Seen = dyn Fn() -> Option<IpAddr> + Send + Sync;
+type LastSeenIp = dyn Fn() -> Option<IpAddr> + Send + Sync;
 
 /// Decides whether the last seen address may race with the name. A wrong address must not always
 /// win against a name that is merely slow.
@@ -89,9 +89,9 @@ impl Race {
 /// endpoint's URI only names the node in requests.
 #[derive(Clone)]
 pub struct Connector {
-    whereto: Arc<Whereto>,
+    whereto: Arc<AddressSource>,
     resolver: Arc<dyn Resolver>,
-    seen: Option<Arc<Seen>>,
+    seen: Option<Arc<LastSeenIp>>,
     race: Option<Arc<Race>>,
     tls: Option<DialTls>,
 }
@@ -177,7 +177,7 @@ impl Connector {
                 Ok(stream) => return Ok(stream),
                 Err(failure) => failure,
             },
-            Some(stream) = self.overtake(port) => return Ok(stream),
+            Some(stream) = self.race_last_seen(port) => return Ok(stream),
         };
         match self.seen_at(port) {
             // Report the failure of the name, because that is what the operator must fix.
@@ -191,7 +191,7 @@ impl Connector {
     }
 
     /// Connects to the last seen address after `HEAD_START`. `None` if it may not race, or fails.
-    async fn overtake(&self, port: u16) -> Option<TcpStream> {
+    async fn race_last_seen(&self, port: u16) -> Option<TcpStream> {
         let race = self.race.as_ref().filter(|race| !(race.is_doubted)())?;
         sleep(HEAD_START).await;
         let winner = race.winner().take();
@@ -293,11 +293,11 @@ mod tests {
         let stream = timeout(Duration::from_secs(60), connector.dial()).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), open);
         assert!(
-            connector.overtake(open.port()).await.is_none(),
+            connector.race_last_seen(open.port()).await.is_none(),
             "it never gives the name a chance"
         );
-        assert!(connector.overtake(open.port()).await.is_some());
-        assert!(racing(true).overtake(open.port()).await.is_none());
+        assert!(connector.race_last_seen(open.port()).await.is_some());
+        assert!(racing(true).race_last_seen(open.port()).await.is_none());
     }
 
     #[tokio::test]

@@ -97,7 +97,7 @@ impl SystemResolver {
     fn settings(&self) -> Result<Settings, String> {
         let text = match fs::read(&self.resolv_conf) {
             Ok(text) => text,
-            Err(error) if is_lasting(error.kind()) => Vec::new(),
+            Err(error) if counts_as_empty_file(error.kind()) => Vec::new(),
             Err(error) => {
                 return Err(format!("{} cannot be read: {error}", self.resolv_conf.display()));
             }
@@ -114,7 +114,7 @@ impl SystemResolver {
 }
 
 /// Whether the C library treats a resolv.conf that fails with this error as empty.
-fn is_lasting(error: io::ErrorKind) -> bool {
+fn counts_as_empty_file(error: io::ErrorKind) -> bool {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
     matches!(error, NotFound | PermissionDenied | IsADirectory | NotADirectory)
 }

@@ -47,7 +47,7 @@ impl UnaryCall {
         C::ResponseBody: hyper::body::Body<Data = Bytes> + Send + 'static,
         <C::ResponseBody as hyper::body::Body>::Error: Into<Box<dyn Error + Send + Sync>> + Send,
     {
-        let codec = Unchanged { request_bytes: self.message.len() + PREFIX_BYTES };
+        let codec = RawBytesCodec { request_bytes: self.message.len() + PREFIX_BYTES };
         let mut request = Request::new(self.message);
         if let Some(limit) = limit {
             request.set_timeout(limit);
@@ -65,11 +65,11 @@ const PREFIX_BYTES: usize = 5;
 
 /// Leaves messages as they are.
 #[derive(Clone, Copy)]
-struct Unchanged {
+struct RawBytesCodec {
     request_bytes: usize,
 }
 
-impl Codec for Unchanged {
+impl Codec for RawBytesCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -84,7 +84,7 @@ impl Codec for Unchanged {
     }
 }
 
-impl Encoder for Unchanged {
+impl Encoder for RawBytesCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -99,7 +99,7 @@ impl Encoder for Unchanged {
     }
 }
 
-impl Decoder for Unchanged {
+impl Decoder for RawBytesCodec {
     type Item = Bytes;
     type Error = Status;
 

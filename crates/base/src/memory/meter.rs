@@ -78,7 +78,7 @@ impl Meter {
     }
 
     /// The meter of a process with a limit.
-    pub(super) fn within(limit: u64, group: Option<Cgroup>) -> Self {
+    pub(super) fn with_limit(limit: u64, group: Option<Cgroup>) -> Self {
         Self { group: group.map(|group| (group, limit)), ..Self::new() }
     }
 

@@ -62,7 +62,7 @@ impl Change<'_> {
     pub(crate) fn delete(&mut self, key: &[u8], exists: bool) -> u64 {
         self.claims.end_fill(self.id, key);
         if exists {
-            let revision = self.revise();
+            let revision = self.take_revision();
             let before = self.keyspace.remove(key);
             self.hash.removed(key, revision);
             self.note(Cause::Deleted, before, None);
@@ -84,7 +84,7 @@ impl Change<'_> {
             self.make_room(key.len() + value.len(), current)?;
         }
         self.claims.end_fill(self.id, key);
-        let revision = self.revise();
+        let revision = self.take_revision();
         self.hash.set(key, value, value_type, deadline, revision);
         self.replace(key, value.into(), value_type, deadline, revision);
         Ok(revision)
@@ -94,7 +94,7 @@ impl Change<'_> {
     /// caller must have made room.
     pub(crate) fn share(&mut self, key: &[u8], source: &Record, tree: Option<Elements>) {
         self.claims.end_fill(self.id, key);
-        let (revision, deadline) = (self.revise(), source.deadline().map(UnixMillis));
+        let (revision, deadline) = (self.take_revision(), source.deadline().map(UnixMillis));
         match self.feature_level {
             METERED_LEVEL.. => self.hash.shared(key, source, revision),
             _ => self.hash.set(key, source.value(), source.value_type(), deadline, revision),
@@ -108,7 +108,7 @@ impl Change<'_> {
 
     /// Changes the deadline of a key.
     pub(crate) fn retime(&mut self, current: &Record, deadline: Option<UnixMillis>) {
-        let revision = self.revise();
+        let revision = self.take_revision();
         self.hash.retimed(current.key(), deadline, revision);
         let after = self.keyspace.retime(current, deadline);
         self.meter.count_value(current.key(), after.inline_bytes());

@@ -97,7 +97,7 @@ impl Change<'_> {
         deadline: Option<UnixMillis>,
     ) -> u64 {
         self.claims.end_fill(self.id, key);
-        let revision = self.revise();
+        let revision = self.take_revision();
         let summary = elements.summary();
         let value = &mut Summary::buffer();
         self.hash.set(key, summary.encode(value), summary.value_type, deadline, revision);

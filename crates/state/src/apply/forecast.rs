@@ -37,7 +37,7 @@ const SMALL_DELTA: u64 = 1 << 40;
 
 /// The effect of the operations so far on one key. A number is *small* below `SMALL_NUMBER`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kept {
+pub(crate) enum KeyForecast {
     /// The key is as before, except for small increments.
     Same,
     /// The key was missing or was replaced. It is now missing, or has this type and only small
@@ -55,7 +55,7 @@ pub(crate) struct Forecast<'a> {
     /// Whether the bound of the response covers all cases. False below feature level 6: release 0.5
     /// misses some large responses, and then does not roll back. All members must do the same.
     pub(crate) is_complete: bool,
-    kept: HashMap<&'a [u8], Kept>, // lookup only: by the keys of operations
+    kept: HashMap<&'a [u8], KeyForecast>, // lookup only: by the keys of operations
     /// The most counted bytes by which the keyspace grows.
     pub(crate) growth: u64,
     /// The most bytes of values that the operations return.
@@ -65,7 +65,7 @@ pub(crate) struct Forecast<'a> {
     /// Whether the state may refuse an operation for another reason than its size.
     pub(crate) may_refuse: bool,
     /// Whether an operation has no bounds, so that the transaction always needs the copy.
-    pub(crate) is_open: bool,
+    pub(crate) is_unbounded: bool,
     /// The most bytes that the meter counts as new, without copies of stored data.
     rebuilt: u64,
     /// How often the operations copy stored data.
@@ -121,31 +121,31 @@ impl<'a> Forecast<'a> {
 
     /// Whether the key is missing or has this type by now, so that `WrongType` is impossible.
     pub(crate) fn suits(&self, key: &[u8], found: Option<&Record>, value_type: ValueType) -> bool {
-        match self.kept.get(key).copied().unwrap_or(Kept::Same) {
-            Kept::Same => found.is_none_or(|found| found.value_type().seen() == value_type),
-            Kept::Numbers(new) | Kept::New(new) => new.seen() == value_type,
-            Kept::Nothing => true,
+        match self.kept.get(key).copied().unwrap_or(KeyForecast::Same) {
+            KeyForecast::Same => found.is_none_or(|found| found.value_type().seen() == value_type),
+            KeyForecast::Numbers(new) | KeyForecast::New(new) => new.seen() == value_type,
+            KeyForecast::Nothing => true,
         }
     }
 
     /// Adds an increment of a key. Returns whether the key has the right type, and its numbers are
     /// small or from before the transaction. The caller must check that those in `found` are small.
-    pub(crate) fn can_count(
+    pub(crate) fn can_increment(
         &mut self,
         key: &'a [u8],
         found: Option<&Record>,
         value_type: ValueType,
     ) -> bool {
         let suits = self.suits(key, found, value_type);
-        let kept = self.kept.entry(key).or_insert(Kept::Same);
-        if *kept == Kept::Nothing || *kept == Kept::Same && found.is_none() {
-            *kept = Kept::Numbers(value_type);
+        let kept = self.kept.entry(key).or_insert(KeyForecast::Same);
+        if *kept == KeyForecast::Nothing || *kept == KeyForecast::Same && found.is_none() {
+            *kept = KeyForecast::Numbers(value_type);
         }
-        suits && !matches!(kept, Kept::New(_))
+        suits && !matches!(kept, KeyForecast::New(_))
     }
 
     /// Records an operation's effect on a key.
-    pub(crate) fn keep(&mut self, key: &'a [u8], kept: Kept) {
+    pub(crate) fn keep(&mut self, key: &'a [u8], kept: KeyForecast) {
         self.kept.insert(key, kept);
     }
 
@@ -204,9 +204,9 @@ impl<'a> Forecast<'a> {
     /// Whether the transaction may fail, so that a copy is needed. In an `independent` transaction,
     /// a refused operation does not fail the others.
     pub(super) fn may_fail(&self, change: &Change<'_>, independent: bool) -> bool {
-        let Self { growth, answered, largest, may_refuse, is_open, .. } = self;
+        let Self { growth, answered, largest, may_refuse, is_unbounded, .. } = self;
         let copied = self.copied.saturating_add(self.copies.saturating_mul(self.rebuilt));
-        *is_open
+        *is_unbounded
             || change.meter.check_with(self.created(), copied).is_err()
             || *answered > change.answer_limit as u64
             || !independent && *may_refuse

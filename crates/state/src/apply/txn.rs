@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The savepoint for a rollback: all that a transaction may change, as it was before.
-struct Before {
+struct Savepoint {
     keyspace: Keyspace,
     revision: u64,
     hash: EntryHash,
@@ -57,19 +57,19 @@ impl Change<'_> {
         let may_fail = forecast.may_fail(self, txn.independent);
         // The size to which the keyspace must shrink after the branch.
         let bound = self.bound(self.keyspace.effective_cap.unwrap_or(u64::MAX));
-        let before = may_fail.then(|| self.copy());
+        let before = may_fail.then(|| self.savepoint());
         self.shared = Shared::Coming;
         let done = match hashed_reads {
-            Some(_) if self.feature_level >= METERED_LEVEL => self.repeat(branch, txn),
+            Some(_) if self.feature_level >= METERED_LEVEL => self.run_second_pass(branch, txn),
             _ => self.branch(branch, txn),
         };
         let created = self.meter.end_txn();
         debug_assert!(
-            forecast.is_open || created <= forecast.created(),
+            forecast.is_unbounded || created <= forecast.created(),
             "a transaction has created {created} bytes, more than its forecast"
         );
         debug_assert!(
-            forecast.is_open
+            forecast.is_unbounded
                 || !forecast.is_complete
                 || hashed_reads.is_some()
                 || done.iter().flatten().map(Outcome::value_bytes).sum::<usize>() as u64
@@ -91,8 +91,8 @@ impl Change<'_> {
         done
     }
 
-    fn copy(&self) -> Before {
-        Before {
+    fn savepoint(&self) -> Savepoint {
+        Savepoint {
             keyspace: self.keyspace.clone(),
             revision: *self.revision,
             hash: self.hash.clone(),
@@ -101,15 +101,19 @@ impl Change<'_> {
         }
     }
 
-    fn restore(&mut self, before: Before) {
-        let Before { keyspace, revision, hash, claims, changes } = before;
+    fn restore(&mut self, before: Savepoint) {
+        let Savepoint { keyspace, revision, hash, claims, changes } = before;
         (*self.keyspace, *self.revision, *self.hash, *self.claims) =
             (keyspace, revision, hash, claims);
         self.history.truncate(changes);
     }
 
     /// Runs the writes of an optimistic transaction. Its only result is their digest.
-    fn repeat(&mut self, branch: &[TxnOperation], txn: &Txn) -> Result<Vec<Outcome>, Rejection> {
+    fn run_second_pass(
+        &mut self,
+        branch: &[TxnOperation],
+        txn: &Txn,
+    ) -> Result<Vec<Outcome>, Rejection> {
         let mut digest = ResultDigest::default();
         self.pass = Pass::Second;
         let done = branch.iter().enumerate().try_for_each(|(index, operation)| {

@@ -18,7 +18,7 @@ use super::{BackupError, BackupSection, Decoder, Head, KeyspaceHead, Writer};
 use crate::PartitionSet;
 
 /// The most keyspaces in one repeated request to a shard. Their names must fit into a header.
-const MOST_NAMED: usize = 32;
+const MAX_NAMED_KEYSPACES: usize = 32;
 
 /// What the backup of a shard should have. The default is everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,13 +26,13 @@ pub struct Lacking {
     /// The partitions that are needed, by keyspace.
     named: BTreeMap<String, PartitionSet>,
     /// Whether only the keyspaces in `named` are needed. Otherwise all others are needed in full.
-    is_all: bool,
+    only_named: bool,
 }
 
 impl Lacking {
     /// The partitions that are needed of a keyspace. One that is not spread has all or none.
     pub fn of(&self, name: &str) -> PartitionSet {
-        let other = if self.is_all { PartitionSet::EMPTY } else { PartitionSet::ALL };
+        let other = if self.only_named { PartitionSet::EMPTY } else { PartitionSet::ALL };
         self.named.get(name).copied().unwrap_or(other)
     }
 }
@@ -41,7 +41,7 @@ impl Lacking {
 impl fmt::Display for Lacking {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.named.iter().try_for_each(|(name, partitions)| write!(f, "{name}={partitions},"))?;
-        f.write_str(if self.is_all { "" } else { "*" })
+        f.write_str(if self.only_named { "" } else { "*" })
     }
 }
 
@@ -51,7 +51,7 @@ impl FromStr for Lacking {
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
         let named = text.split(',').filter_map(|one| one.split_once('='));
         let named = named.map(|(name, partitions)| Ok((name.to_owned(), partitions.parse()?)));
-        Ok(Self { named: named.collect::<Result<_, _>>()?, is_all: !text.ends_with('*') })
+        Ok(Self { named: named.collect::<Result<_, _>>()?, only_named: !text.ends_with('*') })
     }
 }
 
@@ -112,15 +112,16 @@ impl Joining {
     /// partitions.
     pub fn lacking(&self) -> Lacking {
         let named = |at: &usize| (self.head.keyspaces[*at].name.clone(), self.missing[*at]);
-        Lacking { named: self.spread.iter().map(named).collect(), is_all: false }
+        Lacking { named: self.spread.iter().map(named).collect(), only_named: false }
     }
 
     /// A repeated request to a shard, to which these keyspaces or some of their partitions have
     /// moved.
     pub fn lacking_of(&self, names: &[String]) -> Lacking {
         let named = self.missing().filter(|(name, _)| names.iter().any(|one| one == name));
-        let named = named.take(MOST_NAMED).map(|(name, missing)| (name.to_owned(), missing));
-        Lacking { named: named.collect(), is_all: true }
+        let named =
+            named.take(MAX_NAMED_KEYSPACES).map(|(name, missing)| (name.to_owned(), missing));
+        Lacking { named: named.collect(), only_named: true }
     }
 
     /// Marks the partitions that the present shard offers as received. Returns the keyspace's index

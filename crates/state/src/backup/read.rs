@@ -91,7 +91,7 @@ impl Decoder {
         if self.at == 0 && !self.begin()? {
             return Ok(None);
         }
-        while let Some((kind, flags, payload, at)) = self.take()? {
+        while let Some((kind, flags, payload, at)) = self.take_part()? {
             let damaged = |why| BackupError::Damaged { at, why };
             match kind {
                 HEAD if !self.has_head => {
@@ -165,7 +165,7 @@ impl Decoder {
 
     /// Takes the next part from the buffer and verifies its checksum. Returns its kind, flags,
     /// payload and offset in the backup, or `None` if it needs more bytes.
-    fn take(&mut self) -> Result<Option<(u16, u16, Bytes, u64)>, BackupError> {
+    fn take_part(&mut self) -> Result<Option<(u16, u16, Bytes, u64)>, BackupError> {
         let at = self.at;
         let damaged = |why| BackupError::Damaged { at, why };
         if self.end.is_some() && !self.buffer.is_empty() {

@@ -30,7 +30,7 @@ const KEYSPACE_CREATED: u8 = 13;
 const DONE: u8 = 14;
 const HASH_EDITED: u8 = 15;
 const CLAIMED: u8 = 16;
-const PICKED: u8 = 17;
+const COLLECTION: u8 = 17;
 
 // Tags of rejections.
 const CONDITION_FAILED: u8 = 1;
@@ -55,7 +55,7 @@ const NOT_HELD: u8 = 19;
 const TOO_LATE: u8 = 20;
 const ELSEWHERE: u8 = 21;
 const FROZEN: u8 = 22;
-const UNHEARD: u8 = 23;
+const AWAITING_SHARDS: u8 = 23;
 const OUT_OF_STEP: u8 = 24;
 const APART: u8 = 25;
 const CROSS_SLOT: u8 = 26;
@@ -70,7 +70,7 @@ const EXISTED: u8 = 2;
 const EXISTS: u8 = 1;
 const ACCEPTED: u8 = 1;
 /// Flag of Claimed.
-const HAS_IT: u8 = 1;
+const IS_HOLDER: u8 = 1;
 const HAS_DEADLINE: u8 = 1;
 const IS_HASH: u8 = 2;
 /// The value is a summary, which begins with its type.
@@ -203,12 +203,12 @@ fn put_outcome(out: &mut Writer, outcome: &Outcome) {
             out.signed(*result);
         }
         Outcome::Collection(picked) => {
-            out.u8(PICKED);
+            out.u8(COLLECTION);
             put_result(out, picked);
         }
         Outcome::Claimed { token, held } => {
             out.u8(CLAIMED);
-            out.u8(flag(*held, HAS_IT));
+            out.u8(flag(*held, IS_HOLDER));
             out.varint(*token);
         }
         Outcome::Rejected(rejection) => {
@@ -276,10 +276,10 @@ fn get_plain_outcome(reader: &mut Reader, tag: u8) -> Result<Outcome, DecodeErro
         SESSION_OPENED => Ok(Outcome::SessionOpened { session: reader.varint()? }),
         KEYSPACE_CREATED => Ok(Outcome::KeyspaceCreated { id: reader.varint_u32()? }),
         DONE => Ok(Outcome::Done),
-        PICKED => get_result(reader).map(Outcome::Collection),
+        COLLECTION => get_result(reader).map(Outcome::Collection),
         HASH_EDITED => Ok(Outcome::HashEdited { result: reader.signed()? }),
         CLAIMED => {
-            let held = reader.flags(HAS_IT)? & HAS_IT != 0;
+            let held = reader.flags(IS_HOLDER)? & IS_HOLDER != 0;
             Ok(Outcome::Claimed { held, token: reader.varint()? })
         }
         BATCH | TXN => Err(DecodeError::NestedBatch),
@@ -313,7 +313,7 @@ fn put_rejection(out: &mut Writer, rejection: &Rejection) {
             out.bytes(which.as_bytes());
         }
         Rejection::Frozen => out.u8(FROZEN),
-        Rejection::AwaitingShards => out.u8(UNHEARD),
+        Rejection::AwaitingShards => out.u8(AWAITING_SHARDS),
         Rejection::OutOfStep => out.u8(OUT_OF_STEP),
         Rejection::NotOpen => out.u8(NOT_OPEN),
         Rejection::NoRoom { needed, cap } => {
@@ -400,7 +400,7 @@ fn get_plain_rejection(reader: &mut Reader, tag: u8) -> Result<Rejection, Decode
         APART => Ok(Rejection::Apart { partition: reader.u8()? }),
         CROSS_SLOT => Ok(Rejection::CrossSlot(reader.text()?.into())),
         FROZEN => Ok(Rejection::Frozen),
-        UNHEARD => Ok(Rejection::AwaitingShards),
+        AWAITING_SHARDS => Ok(Rejection::AwaitingShards),
         OUT_OF_STEP => Ok(Rejection::OutOfStep),
         NOT_OPEN => Ok(Rejection::NotOpen),
         NO_ROOM => Ok(Rejection::NoRoom { needed: reader.varint()?, cap: reader.varint()? }),

@@ -243,7 +243,7 @@ pub(crate) fn put_query(out: &mut Writer, query: &CollectionQuery) {
 
 pub(crate) fn get_query(reader: &mut Reader) -> Result<CollectionQuery, DecodeError> {
     let number = reader.u8()?;
-    let value_type = ValueType::of_look(number);
+    let value_type = ValueType::of_queried(number);
     let value_type = value_type.ok_or_else(|| reader.unknown("type", number.into()))?;
     let wanted = match reader.u8()? {
         COUNT => Wanted::Count(get_span(reader)?),

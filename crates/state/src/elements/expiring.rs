@@ -76,7 +76,7 @@ impl Expiring {
             && let Ok(at) = all.search(|one| one.compare(&field))
         {
             all.remove(at);
-            self.settle();
+            self.free_if_empty();
         }
     }
 
@@ -85,12 +85,12 @@ impl Expiring {
         let Some(all) = &mut self.0 else { return Vec::new() };
         let first = all.range(0..count).cloned().collect();
         all.remove_range(0..count);
-        self.settle();
+        self.free_if_empty();
         first
     }
 
     /// Frees the index if it is empty.
-    fn settle(&mut self) {
+    fn free_if_empty(&mut self) {
         self.0.take_if(|all| all.len() == 0);
     }
 

@@ -16,7 +16,7 @@ use crate::map::{Item, Sequence, Stretch, Sum};
 /// of a small list, exceeds it. The meter counts this size, so a change needs a new feature level.
 pub(crate) const MAX_RUN_BYTES: usize = 1000;
 /// After a removal, two adjacent runs merge if together they have fewer bytes than this.
-const FEW_BYTES: usize = MAX_RUN_BYTES / 2;
+const MERGE_BELOW_BYTES: usize = MAX_RUN_BYTES / 2;
 /// A removal of more elements leaves the freeing to the caller: see `List::remove_range`.
 const MANY_ELEMENTS: usize = 1000;
 /// A larger element is copied into its run byte by byte. That is slower, but needs no temporary
@@ -194,13 +194,13 @@ impl List {
     }
 
     pub(super) fn get(&self, at: usize) -> Option<&[u8]> {
-        let (run, offset) = self.0.place_of_item(at)?;
+        let (run, offset) = self.0.locate_element(at)?;
         self.0.get(run)?.iter().nth(offset)
     }
 
     /// The element at a position, if no other one can share its run.
     pub(super) fn large(&self, at: usize) -> Option<LargeElement> {
-        let run = self.0.get(self.0.place_of_item(at)?.0)?;
+        let run = self.0.get(self.0.locate_element(at)?.0)?;
         (run.len() == 1 && run.first().len() >= MAX_RUN_BYTES).then(|| LargeElement(run.clone()))
     }
 
@@ -210,7 +210,7 @@ impl List {
     }
 
     pub(super) fn range(&self, places: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        let (run, offset) = self.0.place_of_item(places.start).unwrap_or((self.0.len(), 0));
+        let (run, offset) = self.0.locate_element(places.start).unwrap_or((self.0.len(), 0));
         let runs = self.0.range(run..self.0.len());
         runs.flat_map(Run::iter).skip(offset).take(places.len())
     }
@@ -218,7 +218,7 @@ impl List {
     /// The elements at these positions, from the last one on.
     pub(super) fn backwards(&self, places: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let end = places.end.min(self.len());
-        let last = end.checked_sub(1).and_then(|last| self.0.place_of_item(last));
+        let last = end.checked_sub(1).and_then(|last| self.0.locate_element(last));
         let (runs, after) = last.map_or((0, 0), |(run, offset)| {
             (run + 1, self.0.get(run).map_or(0, Run::len) - offset - 1)
         });
@@ -232,7 +232,7 @@ impl List {
     /// Inserts an element before the one at a position, or at the end.
     pub(super) fn insert(&mut self, at: usize, element: &[u8]) {
         // An element at the end of a run may join the run, also if it comes before the next one.
-        let before = at.checked_sub(1).and_then(|before| self.0.place_of_item(before));
+        let before = at.checked_sub(1).and_then(|before| self.0.locate_element(before));
         let (run, offset) = match before {
             Some((run, offset)) => (run, offset + 1),
             None => (0, 0),
@@ -268,7 +268,7 @@ impl List {
     }
 
     pub(super) fn remove(&mut self, at: usize) {
-        let Some((run, offset)) = self.0.place_of_item(at) else { return };
+        let Some((run, offset)) = self.0.locate_element(at) else { return };
         match self.0.get(run).and_then(|run| run.without(offset)) {
             Some(rest) => self.0.replace(run, rest),
             None => drop(self.0.remove(run)),
@@ -279,7 +279,7 @@ impl List {
     /// Joins a small run with the next one.
     fn join(&mut self, run: usize) {
         let Some((one, next)) = self.0.get(run).zip(self.0.get(run + 1)) else { return };
-        if one.packed().len() + next.packed().len() < FEW_BYTES
+        if one.packed().len() + next.packed().len() < MERGE_BELOW_BYTES
             && let Some(both) = Run::of(one.iter().chain(next.iter()))
         {
             self.0.remove(run + 1);
@@ -304,7 +304,7 @@ impl List {
 
     /// Splits a run so that one begins at the position `at`, and returns the index of that run.
     fn cut(&mut self, at: usize) -> usize {
-        let Some((run, offset)) = self.0.place_of_item(at) else { return self.0.len() };
+        let Some((run, offset)) = self.0.locate_element(at) else { return self.0.len() };
         if offset == 0 {
             return run;
         }
@@ -322,18 +322,18 @@ impl List {
         else {
             return 0;
         };
-        self.0.items_before(last.0) + last.1.iter().take_while(|one| is_beginning(one)).count()
+        self.0.elements_before(last.0) + last.1.iter().take_while(|one| is_beginning(one)).count()
     }
 
     /// The length of a prefix of `places` that follows the structure of the tree. If the prefix is
     /// a whole subtree, also returns its sum, which needs no visit to the elements.
     pub(super) fn part(&self, places: Range<usize>) -> (usize, Option<Sum>) {
-        let Some((run, offset)) = self.0.place_of_item(places.start) else { return (0, None) };
+        let Some((run, offset)) = self.0.locate_element(places.start) else { return (0, None) };
         let present = self.0.get(run).map_or(0, Run::len);
         if offset > 0 || present > places.len() {
             return ((present - offset).min(places.len()), None);
         }
-        let end = self.0.place_of_item(places.end).map_or(self.0.len(), |(end, _)| end);
+        let end = self.0.locate_element(places.end).map_or(self.0.len(), |(end, _)| end);
         match self.0.part(run..end) {
             (_, Some(sum)) => (sum.items, Some(Sum { count: sum.items, ..sum })),
             (runs, None) => (self.0.range(run..run + runs).map(Run::len).sum(), None),

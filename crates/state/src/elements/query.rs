@@ -185,7 +185,7 @@ impl CollectionResult {
     }
 
     /// Returns the result, or `AnswerTooLarge` if it takes more than `most_bytes` of memory.
-    fn within(self, most_bytes: usize) -> Result<Self, Rejection> {
+    fn check_size(self, most_bytes: usize) -> Result<Self, Rejection> {
         let lengths = self.elements.iter().map(|(element, _)| element.len());
         check_elements(lengths, self.numbers.len() * size_of::<i64>(), most_bytes)?;
         Ok(self)
@@ -385,7 +385,7 @@ impl CollectionQuery {
                 CollectionResult { numbers: vec![Some(hash(end).unwrap_or(0) as i64)], ..found }
             }
         };
-        result.within(most_bytes)
+        result.check_size(most_bytes)
     }
 
     /// Answers the query for a hash that is packed into one value, whose memory the answer shares.
@@ -433,7 +433,7 @@ impl CollectionQuery {
             }
             _ => CollectionResult { elements: whole().collect(), ..CollectionResult::default() },
         };
-        result.within(most_bytes)
+        result.check_size(most_bytes)
     }
 
     /// Bytes of the names in the read.

@@ -170,7 +170,7 @@ impl Trees {
         } else {
             self.lasting.records.insert(record.clone(), mark);
         }
-        if let Some(first) = first_field(&record) {
+        if let Some(first) = field_deadline_entry(&record) {
             self.field_deadlines.insert(first);
         }
         self.map.insert(record);
@@ -201,7 +201,7 @@ impl Trees {
         if expires {
             self.deadlines.insert(record.clone());
         }
-        let (old_first, first) = (first_field(&old), first_field(&record));
+        let (old_first, first) = (field_deadline_entry(&old), field_deadline_entry(&record));
         if old_first.as_ref().and_then(Record::deadline)
             != first.as_ref().and_then(Record::deadline)
         {
@@ -228,7 +228,7 @@ impl Trees {
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<(Record, u8, Option<Elements>)> {
         let removed = self.map.remove(key)?;
         let tree = removed.has_tree().then(|| self.collections.remove(removed.order())).flatten();
-        if let Some(first) = first_field(&removed) {
+        if let Some(first) = field_deadline_entry(&removed) {
             self.field_deadlines.remove(&first);
         }
         self.count_usage(&removed, Usage::subtract);
@@ -314,7 +314,7 @@ impl Trees {
         }
         self.deadlines.check_invariants();
         self.field_deadlines.check_invariants();
-        let mut first_fields: Vec<_> = self.map.iter().filter_map(first_field).collect();
+        let mut first_fields: Vec<_> = self.map.iter().filter_map(field_deadline_entry).collect();
         first_fields.sort_by_key(Record::deadline);
         let place = |record: &Record| (record.deadline(), record.key().to_vec());
         assert!(
@@ -360,7 +360,7 @@ impl Trees {
 
 /// The entry of a hash in `field_deadlines`: a record with the key and the earliest deadline of a
 /// field. `None` if no field expires.
-fn first_field(record: &Record) -> Option<Record> {
+fn field_deadline_entry(record: &Record) -> Option<Record> {
     let first = record.summary()?.soonest?.0;
     Some(Record::new(record.key(), b"", ValueType::String, 0, Some(first), record.order()))
 }

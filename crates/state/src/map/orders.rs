@@ -224,12 +224,12 @@ fn below(bits: usize) -> u64 {
 }
 
 /// Inserts a zero bit.
-fn open(word: u64, at: usize) -> u64 {
+fn insert_bit(word: u64, at: usize) -> u64 {
     word & below(at) | (word & !below(at)) << 1
 }
 
 /// Removes a bit.
-fn close(word: u64, at: usize) -> u64 {
+fn remove_bit(word: u64, at: usize) -> u64 {
     word & below(at) | (word >> 1) & !below(at)
 }
 
@@ -308,7 +308,7 @@ impl OrderLeaf {
         } else if self.offsets.is_empty() && order + 1 == self.first {
             self.first = order;
         } else {
-            self.spell_out();
+            self.fill_offsets();
             if at == 0 {
                 let more = (self.first - order) as u32;
                 self.first = order;
@@ -319,11 +319,11 @@ impl OrderLeaf {
             }
             self.offsets.insert(at, (order - self.first) as u32);
         }
-        (self.low, self.high) = (open(self.low, at), open(self.high, at));
+        (self.low, self.high) = (insert_bit(self.low, at), insert_bit(self.high, at));
         reserve_one(&mut self.records);
         self.records.insert(at, record);
         self.set_mark(at, mark);
-        self.contract();
+        self.drop_gapless_offsets();
     }
 
     fn take(&mut self, at: usize) -> (Record, u8) {
@@ -334,7 +334,7 @@ impl OrderLeaf {
             self.first += more;
             self.offsets.iter_mut().skip(1).for_each(|offset| *offset -= more as u32);
         } else if at + 1 < len {
-            self.spell_out();
+            self.fill_offsets();
         }
         if !self.offsets.is_empty() {
             self.offsets.remove(at);
@@ -342,22 +342,22 @@ impl OrderLeaf {
                 self.offsets.shrink_to(len + GROWTH);
             }
         }
-        (self.low, self.high) = (close(self.low, at), close(self.high, at));
+        (self.low, self.high) = (remove_bit(self.low, at), remove_bit(self.high, at));
         let record = self.records.remove(at);
         trim(&mut self.records);
-        self.contract();
+        self.drop_gapless_offsets();
         (record, mark)
     }
 
     /// Fills in the offsets before a change that leaves a gap.
-    fn spell_out(&mut self) {
+    fn fill_offsets(&mut self) {
         if self.offsets.is_empty() {
             self.offsets = (0..self.records.len() as u32).collect();
         }
     }
 
     /// Drops the offsets if the orders have no gap.
-    fn contract(&mut self) {
+    fn drop_gapless_offsets(&mut self) {
         if self.offsets.last().is_some_and(|last| *last as usize + 1 == self.offsets.len()) {
             self.offsets = Vec::new();
         }
@@ -394,8 +394,8 @@ impl Leaf for OrderLeaf {
         self.offsets.truncate(at);
         self.offsets.shrink_to_fit();
         trim(&mut self.records);
-        self.contract();
-        right.contract();
+        self.drop_gapless_offsets();
+        right.drop_gapless_offsets();
         right
     }
 
@@ -408,13 +408,13 @@ impl Leaf for OrderLeaf {
         if right.records.is_empty() {
             return;
         }
-        self.spell_out();
+        self.fill_offsets();
         let first = self.first;
         self.offsets.extend((0..right.records.len()).map(|at| (right.order(at) - first) as u32));
         self.low |= right.low << len;
         self.high |= right.high << len;
         append(&mut self.records, &mut right.records);
-        self.contract();
+        self.drop_gapless_offsets();
     }
 
     fn may_merge(&self, right: &Self) -> bool {

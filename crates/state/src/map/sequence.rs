@@ -144,7 +144,7 @@ impl<T: Item> Sequence<T> {
 
     /// Finds the element with index `at`. Returns the position of its item, and its index in that
     /// item.
-    pub(crate) fn place_of_item(&self, mut at: usize) -> Option<(usize, usize)> {
+    pub(crate) fn locate_element(&self, mut at: usize) -> Option<(usize, usize)> {
         let (mut node, mut before) = (&**self.root.as_ref()?, 0);
         loop {
             let mut skips = |sum: Sum| {
@@ -168,7 +168,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// The number of elements in the items before position `at`.
-    pub(crate) fn items_before(&self, mut at: usize) -> usize {
+    pub(crate) fn elements_before(&self, mut at: usize) -> usize {
         let Some(root) = &self.root else { return 0 };
         let (mut node, mut before) = (&**root, 0);
         loop {
@@ -336,7 +336,7 @@ impl<T: Item> Sequence<T> {
         let root = self.root.as_mut()?;
         let removed = own(root, &mut self.copied).remove(at, &mut self.copied);
         self.sum.subtract(removed.sum());
-        self.settle();
+        self.collapse_root();
         Some(removed)
     }
 
@@ -351,7 +351,7 @@ impl<T: Item> Sequence<T> {
         } else if let Some(root) = self.root.as_mut().filter(|_| start < end) {
             own(root, &mut self.copied).remove_range(start..end, &mut self.copied);
             self.sum = root.sum();
-            self.settle();
+            self.collapse_root();
         }
         before
     }
@@ -362,7 +362,7 @@ impl<T: Item> Sequence<T> {
         if let Some(root) = &mut self.root {
             let removed = own(root, &mut self.copied).remove_all(gone, order, &mut self.copied);
             self.sum.subtract(removed);
-            self.settle();
+            self.collapse_root();
         }
     }
 
@@ -372,7 +372,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// Removes a root that is empty or has a single child.
-    fn settle(&mut self) {
+    fn collapse_root(&mut self) {
         while let Some(root) = &self.root {
             self.root = match &**root {
                 Node::Inner(children) if children.len() == 1 => Some(Arc::clone(&children[0].node)),
@@ -512,7 +512,7 @@ impl<T: Item> Node<T> {
                     items.insert(at, item);
                     return None;
                 }
-                let mut right = items.split_off(cut(at, LEAF_MAX));
+                let mut right = items.split_off(split_point(at, LEAF_MAX));
                 items.shrink_to_fit();
                 if at > items.len() || right.is_empty() {
                     right.insert(at - items.len(), item);
@@ -534,7 +534,7 @@ impl<T: Item> Node<T> {
                 if children.len() <= INNER_MAX {
                     return None;
                 }
-                let right = children.split_off(cut(place + 1, INNER_MAX));
+                let right = children.split_off(split_point(place + 1, INNER_MAX));
                 Some(Child::new(Self::Inner(right)))
             }
         }
@@ -668,7 +668,7 @@ fn shrink<T>(items: &mut Vec<T>) {
 
 /// Where to split a full node of `most` items, for a new item at `at`. An insertion at either end
 /// splits there, so pushes leave full nodes behind.
-fn cut(at: usize, most: usize) -> usize {
+fn split_point(at: usize, most: usize) -> usize {
     match at {
         0 => 0,
         at if at >= most => most,

@@ -5,7 +5,7 @@
 
 use super::{
     Group,
-    txn::{DEPENDENT, LEAST_OPERATION_BYTES, TXN_COST},
+    txn::{HASHED_READS_FORM, LEAST_OPERATION_BYTES, TXN_COST},
 };
 use crate::{
     Command, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation,
@@ -116,7 +116,7 @@ impl<'a> Group<'a> for row::Batch<'a> {
         for _ in 0..count {
             let number = reader.u8()?;
             // A transaction with a hashed read set cannot be part of a batch.
-            operations.push(match row::Txn::NUMBERS[..DEPENDENT].contains(&number) {
+            operations.push(match row::Txn::NUMBERS[..HASHED_READS_FORM].contains(&number) {
                 true => row::Txn::get(reader, row::Txn::form_of(number))?,
                 false => get_on_keys(reader, number)?,
             });

@@ -20,7 +20,7 @@ use crate::{
 
 impl<'a> Alone<'a> for row::RaiseRevision<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -52,7 +52,7 @@ impl<'a> Alone<'a> for row::RaiseRevision<'a> {
 
 impl<'a> Alone<'a> for row::SetBudget<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -78,7 +78,7 @@ impl<'a> Alone<'a> for row::SetBudget<'a> {
 
 impl<'a> Alone<'a> for row::SetValueLimit<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -102,7 +102,7 @@ impl<'a> Alone<'a> for row::SetValueLimit<'a> {
 
 impl<'a> Alone<'a> for row::SetSurcharge<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -131,7 +131,7 @@ impl<'a> Alone<'a> for row::SetSurcharge<'a> {
 
 impl<'a> Alone<'a> for row::TrimHistory<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -154,7 +154,7 @@ impl<'a> Alone<'a> for row::TrimHistory<'a> {
 
 impl<'a> Alone<'a> for row::RaiseLevel<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -198,7 +198,7 @@ impl<'a> Alone<'a> for row::RaiseLevel<'a> {
 
 impl<'a> Alone<'a> for row::Open<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -220,7 +220,7 @@ impl<'a> Alone<'a> for row::Open<'a> {
 
 impl<'a> Alone<'a> for row::RecordBoot<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(self.member.len())
+        AloneFacts::admin_only(self.member.len())
     }
 
     fn check(&self, _: &Command) -> Result<()> {

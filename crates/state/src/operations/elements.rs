@@ -12,7 +12,7 @@ use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome, Right,
     Summary, Take, ValueType,
-    apply::{Change, Forecast, Kept, MeterKey, Pass, check_type},
+    apply::{Change, Forecast, KeyForecast, MeterKey, Pass, check_type},
     codec::{
         DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
         wire::{Reader, Writer},
@@ -106,7 +106,7 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         // A sum of scores may be NaN, which is rejected.
         forecast.may_refuse |=
             matches!(edit, Edit::Increment { .. }) || !forecast.suits(key, found, *value_type);
-        forecast.keep(key, Kept::New(*value_type));
+        forecast.keep(key, KeyForecast::New(*value_type));
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
@@ -208,7 +208,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
         // The effect of a move to another list is not predicted.
         let Take { most_bytes, to: None, .. } = self.take else {
-            forecast.is_open = true;
+            forecast.is_unbounded = true;
             return;
         };
         forecast.may_refuse |= !forecast.suits(self.key, found, *self.value_type);
@@ -216,9 +216,9 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         forecast.create(MAX_RUN_BYTES);
         forecast.answer_numbers(0);
         let all = (size + forecast.growth).max(forecast.all_elements(self.key, found, size));
-        forecast.is_open |= all > *most_bytes;
+        forecast.is_unbounded |= all > *most_bytes;
         forecast.answered = forecast.answered.saturating_add(all);
-        forecast.keep(self.key, Kept::New(*self.value_type));
+        forecast.keep(self.key, KeyForecast::New(*self.value_type));
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {

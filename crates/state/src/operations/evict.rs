@@ -20,7 +20,7 @@ use crate::{
 
 impl<'a> Alone<'a> for row::Evict<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(size_of_val(&self.spared[..]))
+        AloneFacts::admin_only(size_of_val(&self.spared[..]))
     }
 
     fn check(&self, _: &Command) -> Result<()> {

@@ -11,8 +11,8 @@ use crate::{
     CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
     MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueType,
     apply::{
-        Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, Meter, MeterKey, check_type,
-        is_small_delta, is_small_number,
+        Change, ELEMENT_BYTES, Forecast, KeyForecast, LEAST_FIELD_BYTES, Meter, MeterKey,
+        check_type, is_small_delta, is_small_number,
     },
     codec::{
         DecodeError, flag,
@@ -188,12 +188,12 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
                     forecast.create(2 * Elements::LEAST_BYTES as usize);
                 }
                 let suits = forecast.suits(key, found, ValueType::Hash);
-                forecast.keep(key, Kept::New(ValueType::Hash));
+                forecast.keep(key, KeyForecast::New(ValueType::Hash));
                 suits && edit.longest() <= MAX_VALUE_BYTES
             }
             HashEdit::Increment { field, delta } => {
                 let is_packed = found.is_none_or(|found| found.summary().is_none());
-                forecast.can_count(key, found, ValueType::Hash)
+                forecast.can_increment(key, found, ValueType::Hash)
                     && is_packed
                     && is_small_delta(*delta)
                     && find(packed, field).is_none_or(is_small_number)

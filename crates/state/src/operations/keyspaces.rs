@@ -47,7 +47,7 @@ pub const DROP_REVISION_LEVEL: u32 = 6;
 
 impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(self.name.len())
+        AloneFacts::admin_only(self.name.len())
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -81,13 +81,14 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
         if let Some(used) = database_id(self.name).filter(|id| machine.keyspaces.contains_key(id)) {
             cap = machine.adopt_database(used, id, cap, *self.policy)?;
         } else {
-            machine.check_share(id, cap)?;
+            machine.check_new_cap(id, cap)?;
             // A new keyspace shrinks the share of "default", which must not evict keys.
             let new = Keyspace::new(self.name, cap, *self.policy, machine.feature_level);
             let evicts = cap == PLACEHOLDER_CAP && machine.feature_level >= PLACEHOLDER_LEVEL;
-            machine.try_to_share(evicts, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
+            machine
+                .try_change_caps(evicts, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
         }
-        machine.note_creation(self.name, cap, *self.policy, 0, hash);
+        machine.register_keyspace(self.name, cap, *self.policy, 0, hash);
         hash.keyspace(id, self.name.as_bytes());
         machine.hash_keyspace(id, hash);
         Ok(Outcome::KeyspaceCreated { id })
@@ -96,7 +97,7 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
 
 impl<'a> Alone<'a> for row::SetKeyspace<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, command: &Command) -> Result<()> {
@@ -136,15 +137,15 @@ impl<'a> Alone<'a> for row::SetKeyspace<'a> {
         // A database has no settings of its own.
         keyspace.filter(|_| !is_database(id)).ok_or(Rejection::NoKeyspace)?;
         if let Some(cap) = *cap {
-            machine.check_share(id, cap)?;
+            machine.check_new_cap(id, cap)?;
         }
-        machine.try_to_share(*evict, cap.unwrap_or(0), |machine| {
+        machine.try_change_caps(*evict, cap.unwrap_or(0), |machine| {
             if let Some(keyspace) = machine.keyspaces.get_mut(&id) {
                 keyspace.cap = cap.unwrap_or(keyspace.cap);
                 keyspace.policy = policy.unwrap_or(keyspace.policy);
             }
         })?;
-        machine.note_settings(id, hash);
+        machine.publish_settings(id, hash);
         machine.hash_keyspace(id, hash);
         Ok(Outcome::Done)
     }
@@ -152,7 +153,7 @@ impl<'a> Alone<'a> for row::SetKeyspace<'a> {
 
 impl<'a> Alone<'a> for row::DropKeyspace<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, command: &Command) -> Result<()> {
@@ -185,14 +186,14 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
         let changes = machine.history.forget_keyspace(id);
         machine.garbage.add(0, changes);
         hash.keyspace(id, b"dropped");
-        machine.note_drop(id, hash);
+        machine.unregister_keyspace(id, hash);
         Ok(Outcome::Done)
     }
 }
 
 impl<'a> Alone<'a> for row::SetLimits<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -215,7 +216,7 @@ impl<'a> Alone<'a> for row::SetLimits<'a> {
         if cap != 0 && machine.assigned_caps(None) > most_given(cap) {
             return Err(Rejection::CapsTooLarge { available: most_given(cap) });
         }
-        machine.try_to_share(*self.evict, cap, |machine| machine.cap = cap)?;
+        machine.try_change_caps(*self.evict, cap, |machine| machine.cap = cap)?;
         hash.limits(machine.cap, machine.budget);
         Ok(Outcome::Done)
     }
@@ -329,14 +330,14 @@ impl Change<'_> {
         if matches!((start, end), (Bound::Excluded(a), Bound::Excluded(b)) if a >= b) {
             return Outcome::SliceDeleted { deleted: 0, next: None, up_to };
         }
-        let looked: Vec<Record> =
+        let visited: Vec<Record> =
             self.keyspace.range(start, end).take(DELETE_SLICE).cloned().collect();
         let fills = self.claims.fills(self.id, prefix, start).take(DELETE_SLICE);
         let fills: Vec<Bytes> = fills.map(Bytes::copy_from_slice).collect();
         // The slice ends where the first of the two lists is full. `next` is the cursor for the
         // next slice, or `None` after the last one.
         let last = DELETE_SLICE - 1;
-        let next = looked.get(last).map(Record::key).into_iter();
+        let next = visited.get(last).map(Record::key).into_iter();
         let next = next.chain(fills.get(last).map(|key| &key[..])).min();
         let next = next.map(Bytes::copy_from_slice);
         let is_within = |key: &[u8]| next.as_ref().is_none_or(|next| *key <= **next);
@@ -345,9 +346,9 @@ impl Change<'_> {
         }
         self.shared = Shared::Coming;
         let mut deleted = 0;
-        for record in looked.into_iter().filter(|record| is_within(record.key())) {
+        for record in visited.into_iter().filter(|record| is_within(record.key())) {
             if is_live(&record, self.clock) && record.version() <= up_to {
-                let revision = self.revise();
+                let revision = self.take_revision();
                 self.keyspace.remove(record.key());
                 self.hash.removed(record.key(), revision);
                 self.note(Cause::Deleted, Some(record), None);
@@ -373,7 +374,7 @@ impl Change<'_> {
             self.end_fill_in_scope(key);
         }
         let deleted = self.keyspace.keys_in_scope() - self.keyspace.count_expired(self.clock);
-        let revision = self.revise();
+        let revision = self.take_revision();
         let scope = self.keyspace.scope();
         self.keyspace.clear_partitions(scope);
         self.hash.cleared(self.id, revision);
@@ -395,7 +396,7 @@ impl Machine {
 
     /// Checks a keyspace's new cap. All caps must fit into the total, and if the total has a cap,
     /// each keyspace but "default" needs one.
-    pub(crate) fn check_share(&self, id: u32, cap: u64) -> Result<(), Rejection> {
+    pub(crate) fn check_new_cap(&self, id: u32, cap: u64) -> Result<(), Rejection> {
         let others = self.assigned_caps(Some(id));
         let available = self.effective_cap().map_or(u64::MAX, most_given).saturating_sub(others);
         let missing = cap == 0 && id != 0 && self.effective_cap().is_some();
@@ -410,7 +411,7 @@ impl Machine {
 
     /// Changes caps and distributes the total again. Rolls back if the change would evict more data
     /// and `evict` is not set. `cap` is the new value, for the error.
-    pub(crate) fn try_to_share(
+    pub(crate) fn try_change_caps(
         &mut self,
         evict: bool,
         cap: u64,

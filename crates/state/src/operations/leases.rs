@@ -193,7 +193,7 @@ impl<'a> Alone<'a> for row::KeepLock<'a> {
         let (name, token) = (self.name, *self.token);
         change.claims.settle(change.id, name, change.clock);
         if !planted::has(Bug::RevivedLock) {
-            change.own(name, token)?;
+            change.require_lock_claim(name, token)?;
         }
         let new = Lease { token, deadline: change.after(*self.ttl_ms) };
         change.claims.put(change.id, LeaseKind::Lock, name, new);
@@ -229,7 +229,7 @@ impl<'a> Alone<'a> for row::Unlock<'a> {
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let change = &mut context.change()?;
         let (name, token) = (self.name, *self.token);
-        change.own(name, token)?;
+        change.require_lock_claim(name, token)?;
         change.claims.end_lock(change.id, name, token);
         change.hash.claimed(LeaseKind::Lock, name, Lease { token, deadline: change.clock });
         Ok(Outcome::Done)
@@ -249,14 +249,14 @@ impl Change<'_> {
         if self.claims.bytes() + Keyspace::counted(name.len()) > self.claims_limit {
             return Err(Rejection::TooMany { what: Bounded::ClaimBytes, limit: self.claims_limit });
         }
-        let new = Lease { token: self.revise(), deadline: self.after(ttl_ms) };
+        let new = Lease { token: self.take_revision(), deadline: self.after(ttl_ms) };
         self.claims.put(self.id, kind, name, new);
         self.hash.claimed(kind, name, new);
         Ok(Outcome::Claimed { token: new.token, held })
     }
 
     /// The live claim with this token, which holds the lock or waits in its queue.
-    fn own(&self, name: &[u8], token: u64) -> Result<Lease, Rejection> {
+    fn require_lock_claim(&self, name: &[u8], token: u64) -> Result<Lease, Rejection> {
         self.claims.of_lock(self.id, name, token, self.clock).ok_or(Rejection::NotHeld)
     }
 

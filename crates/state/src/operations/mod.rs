@@ -270,7 +270,7 @@ pub(super) struct AloneFacts<'a> {
 
 impl AloneFacts<'_> {
     /// The facts of an administrative operation, which affects more than one client's data.
-    fn of_admins(payload_bytes: usize) -> Self {
+    fn admin_only(payload_bytes: usize) -> Self {
         Self { touches: Touched::Everything, table_change: TableChange::None, payload_bytes }
     }
 }

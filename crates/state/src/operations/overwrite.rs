@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{COPY_COST, Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     CollectionResult, Longest, Operation, Outcome, Right, ValueLimit, ValueType,
-    apply::{Change, Forecast, Kept, MeterKey, Shared, check_type},
+    apply::{Change, Forecast, KeyForecast, MeterKey, Shared, check_type},
     codec::{
         DecodeError,
         wire::{Reader, Writer},
@@ -135,7 +135,7 @@ impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
         forecast.answer_numbers(0);
         forecast.copy(1, size);
         forecast.may_refuse |= !forecast.suits(key, found, ValueType::String);
-        forecast.keep(key, Kept::New(ValueType::String));
+        forecast.keep(key, KeyForecast::New(ValueType::String));
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
@@ -150,7 +150,7 @@ impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
             change.make_room(key.len() + length, current.as_ref())?;
         }
         change.claims.end_fill(change.id, key);
-        let (revision, mut value) = (change.revise(), Vec::with_capacity(length));
+        let (revision, mut value) = (change.take_revision(), Vec::with_capacity(length));
         value.extend_from_slice(old);
         for (at, bytes) in self.parts() {
             overwrite_part(&mut value, at as usize, bytes);

@@ -58,7 +58,7 @@ impl<'a> Alone<'a> for row::Piece<'a> {
 
 impl<'a> Alone<'a> for row::Assemble<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {

@@ -22,7 +22,7 @@ use crate::{
 
 impl<'a> Alone<'a> for row::SetShards<'a> {
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
@@ -52,8 +52,8 @@ impl<'a> Alone<'a> for row::SetShards<'a> {
 impl<'a> Alone<'a> for row::Step<'a> {
     fn level_of_parts(&self) -> u32 {
         match self.step {
-            ShardStep::Learn(told) if told.has_resident() => RESIDENT_LEVEL,
-            ShardStep::Learn(told) if told.has_tombstones() => TOMBSTONE_LEVEL,
+            ShardStep::Learn(remote) if remote.has_resident() => RESIDENT_LEVEL,
+            ShardStep::Learn(remote) if remote.has_tombstones() => TOMBSTONE_LEVEL,
             ShardStep::Served { .. } => TOMBSTONE_LEVEL,
             step if step.concerns_partitions() => SPREAD_LEVEL,
             _ => 1,
@@ -61,7 +61,7 @@ impl<'a> Alone<'a> for row::Step<'a> {
     }
 
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(0)
+        AloneFacts::admin_only(0)
     }
 
     fn check(&self, command: &Command) -> Result<()> {
@@ -91,7 +91,7 @@ impl<'a> Alone<'a> for row::Copy<'a> {
     }
 
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::of_admins(self.batch.bytes())
+        AloneFacts::admin_only(self.batch.bytes())
     }
 
     fn longest(&self) -> crate::Longest {

@@ -55,7 +55,7 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
 
     fn forecast(&self, forecast: &mut Forecast<'a>, _: Option<&Record>, _: u64) {
         // The effect is not predicted, so a transaction must be able to roll back.
-        forecast.is_open = true;
+        forecast.is_unbounded = true;
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {

@@ -36,9 +36,9 @@ pub(crate) const TXN_COST: usize = 4;
 
 /// The form (encoding in the log) of a transaction with [`Txn::independent`]. Form 0 is the
 /// default.
-const INDEPENDENT: usize = 1;
+const INDEPENDENT_FORM: usize = 1;
 /// The form of a transaction with [`Txn::hashed_reads`].
-pub(super) const DEPENDENT: usize = 2;
+pub(super) const HASHED_READS_FORM: usize = 2;
 
 /// Tags of reads in a transaction. All other tags there are numbers of operations.
 const TXN_GET: u8 = 0;
@@ -288,7 +288,7 @@ pub enum Test {
 impl<'a> Group<'a> for row::Txn<'a> {
     fn form(&self) -> usize {
         match self.txn {
-            Txn { hashed_reads: Some(_), .. } => DEPENDENT,
+            Txn { hashed_reads: Some(_), .. } => HASHED_READS_FORM,
             Txn { independent, .. } => usize::from(*independent),
         }
     }
@@ -427,7 +427,7 @@ impl<'a> Group<'a> for row::Txn<'a> {
 
     fn get(reader: &mut Reader, form: usize) -> Result<Operation, DecodeError> {
         let (hashed_reads, staged) = match form {
-            DEPENDENT => get_hashed_reads(reader)
+            HASHED_READS_FORM => get_hashed_reads(reader)
                 .map(|(hashed_reads, staged)| (Some(hashed_reads), staged))?,
             _ => (None, None),
         };
@@ -439,7 +439,7 @@ impl<'a> Group<'a> for row::Txn<'a> {
         }
         let then = get_branch(reader, then)?;
         let otherwise = get_branch(reader, otherwise)?;
-        let independent = form == INDEPENDENT;
+        let independent = form == INDEPENDENT_FORM;
         Ok(Operation::Txn(Txn { compares, then, otherwise, independent, hashed_reads, staged }))
     }
 

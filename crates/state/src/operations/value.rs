@@ -7,7 +7,7 @@ use crate::{
     Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
     Outcome, Right, Score, Summary, ValueType, Versioned,
     apply::{
-        Change, Forecast, Kept, METERED_LEVEL, check_type, is_small, is_small_delta,
+        Change, Forecast, KeyForecast, METERED_LEVEL, check_type, is_small, is_small_delta,
         is_small_number, parse_number,
     },
     codec::{
@@ -253,7 +253,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
             ValueType::Hash => forecast.create_hash(value),
             _ => forecast.create(value.len()),
         }
-        forecast.is_open |= value_type.has_elements();
+        forecast.is_unbounded |= value_type.has_elements();
         forecast.may_refuse |= *condition != Condition::None || *return_previous;
         forecast.answer(key, if *return_previous { size } else { 0 });
         // Rate limiters set a counter, and then increment it.
@@ -261,7 +261,10 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
             && *condition == Condition::None
             && !*return_previous
             && is_small_number(value);
-        forecast.keep(key, if is_number { Kept::Numbers } else { Kept::New }(*value_type));
+        forecast.keep(
+            key,
+            if is_number { KeyForecast::Numbers } else { KeyForecast::New }(*value_type),
+        );
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
@@ -339,7 +342,7 @@ impl<'a> OnKeys<'a> for row::Delete<'a> {
         let Self { key, if_version, return_previous, .. } = *self;
         forecast.may_refuse |= if_version.is_some() || *return_previous;
         forecast.answer(key, if *return_previous { size } else { 0 });
-        forecast.keep(key, Kept::Nothing);
+        forecast.keep(key, KeyForecast::Nothing);
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
@@ -405,7 +408,7 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
         forecast.grow(self.key.len() + Summary::BYTES);
         forecast.create(Summary::BYTES);
         let is_small = is_small(*self.initial) && is_small_delta(*self.delta);
-        forecast.may_refuse |= !forecast.can_count(self.key, found, ValueType::String)
+        forecast.may_refuse |= !forecast.can_increment(self.key, found, ValueType::String)
             || !is_small
             || !found.is_none_or(|found| is_small_number(found.value()));
     }

@@ -76,7 +76,7 @@ impl OptimisticTxn {
             // Keep the writes if the result is no string or exceeds a limit, or if one of them
             // involves a second key.
             if found.as_ref().is_some_and(|found| found.value_type != ValueType::String)
-                || bytes > self.most_writes().1
+                || bytes > self.write_limits().1
                 || length > self.view.value_limit.bytes()
                 || self.view.feature_level < 3
                 || self.write_set.iter().any(is_shared)

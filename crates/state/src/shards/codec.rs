@@ -634,7 +634,7 @@ fn get_head(reader: &mut Reader) -> Read<KeyHead> {
 
 pub(crate) fn get_type(reader: &mut Reader) -> Read<ValueType> {
     let number = reader.u8()?;
-    let found = ValueType::of_look(number).or((number == 0).then_some(ValueType::String));
+    let found = ValueType::of_queried(number).or((number == 0).then_some(ValueType::String));
     found.ok_or_else(|| reader.unknown("type", number.into()))
 }
 

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The copy of a partition leaves 1/20 of the cap free or evictable, for clients' writes.
-const WRITABLE_PART: u64 = 20;
+const HEADROOM_DIVISOR: u64 = 20;
 
 /// A part of a keyspace on its way to another shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,8 +128,8 @@ impl CopyChange {
 
     /// About its size in the log.
     pub(super) fn bytes(&self) -> usize {
-        const BESIDES: usize = 24;
-        BESIDES
+        const OVERHEAD_BYTES: usize = 24;
+        OVERHEAD_BYTES
             + match self {
                 Self::Value(head, value) => head.key.len() + value.len(),
                 Self::Elements(head, _, edits) => {
@@ -250,7 +250,7 @@ impl Machine {
             }
             None => {}
         }
-        self.keep_table(table, hash);
+        self.install_table(table, hash);
         // The copy counts towards the keyspace's cap, so the served partitions evict, as for a
         // write.
         if partition.is_some()
@@ -281,7 +281,7 @@ impl Machine {
             let keys = batch.pieces.iter().filter(is_key);
             let needed: u64 = keys.map(|piece| Keyspace::counted(piece.bytes())).sum();
             let cap = keyspace.effective_cap.unwrap_or(u64::MAX);
-            let most = cap - cap / WRITABLE_PART;
+            let most = cap - cap / HEADROOM_DIVISOR;
             let can_evict = keyspace.policy != Policy::NoEviction
                 && most.checked_sub(needed).is_some_and(|to| keyspace.can_shrink(to, None));
             if needed > 0 && keyspace.bytes() + needed > most && !can_evict {
@@ -291,8 +291,8 @@ impl Machine {
             let mut new =
                 Keyspace::new(&listed.name, listed.cap, listed.policy, self.feature_level);
             new.divide();
-            self.check_share(id, listed.cap)?;
-            self.try_to_share(false, listed.cap, |machine| {
+            self.check_new_cap(id, listed.cap)?;
+            self.try_change_caps(false, listed.cap, |machine| {
                 drop(machine.keyspaces.insert(id, new))
             })?;
         }
@@ -314,8 +314,8 @@ impl Machine {
         let level = self.feature_level;
         let empty = || Keyspace::new(&listed.name, cap, policy, level);
         if self.keyspaces.get(&id).is_none_or(|copy| copy.cap != cap) {
-            self.check_share(id, cap)?;
-            self.try_to_share(false, cap, |machine| {
+            self.check_new_cap(id, cap)?;
+            self.try_change_caps(false, cap, |machine| {
                 machine.keyspaces.entry(id).or_insert_with(empty).cap = cap;
             })?;
         }

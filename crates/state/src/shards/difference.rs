@@ -224,7 +224,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
     }
 
     /// Converts a deadline to the target's clock.
-    fn later(&self, deadline: Option<i64>) -> Option<UnixMillis> {
+    fn on_target_clock(&self, deadline: Option<i64>) -> Option<UnixMillis> {
         deadline.map(|at| UnixMillis(at.saturating_add(self.run.later_ms)))
     }
 
@@ -268,7 +268,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
             key: key_of(new),
             value_type: new.value_type(),
             version: new.version(),
-            deadline: self.later(new.deadline()),
+            deadline: self.on_target_clock(new.deadline()),
             order: new.order(),
             // A keyspace with free memory has hardly any SIEVE marks, and a lookup takes time.
             mark: if keyspace.wants_hints() { keyspace.mark(new) } else { 0 },
@@ -309,7 +309,10 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         let Departing { id, partition, claims, .. } = self.now;
         for (old, new) in claims.changes_since(before, *id, partitions_at(*partition)) {
             let claim = new.and_then(|new| {
-                Some(Lease { token: new.version(), deadline: self.later(new.deadline())? })
+                Some(Lease {
+                    token: new.version(),
+                    deadline: self.on_target_clock(new.deadline())?,
+                })
             });
             new.or(old)
                 .into_iter()

@@ -34,8 +34,8 @@ impl ShardTable {
     /// Whether this cluster replaces a lost one, by the table of a shard that it waits for. That
     /// shard's revision has then skipped `LOST_REVISIONS`. False if this cluster has heard the
     /// shard already, or if no cluster was ever replaced.
-    pub fn is_replacement(&self, told: &Self) -> bool {
-        self.unheard().contains(&told.shard()) && told.revision >= LOST_REVISIONS
+    pub fn is_replacement(&self, remote: &Self) -> bool {
+        self.unheard().contains(&remote.shard()) && remote.revision >= LOST_REVISIONS
     }
 
     /// How many keys of a numbered database stay on this shard under this table. The database's
@@ -51,7 +51,7 @@ impl ShardTable {
 
 impl Machine {
     /// The preview for this state, if it begins as a new cluster and learns these tables.
-    pub fn outlook(&self, told: &[ShardTable]) -> RecoveryPreview {
+    pub fn outlook(&self, remote: &[ShardTable]) -> RecoveryPreview {
         let Some(mut table) = self.shard_table().cloned() else {
             return RecoveryPreview { keys: self.keys(), ..RecoveryPreview::default() };
         };
@@ -59,12 +59,12 @@ impl Machine {
         // By keyspace, the partitions whose data this cluster keeps.
         let mut kept: BTreeMap<u32, _> =
             self.keyspaces.keys().map(|id| (*id, PartitionSet::ALL)).collect();
-        table.begin_again(me.cluster);
-        for mut told in told.iter().cloned() {
+        table.await_other_shards(me.cluster);
+        for mut remote in remote.iter().cloned() {
             // The two shards admit each other first.
-            told.rules.clusters.insert(me.shard, me.cluster);
-            table.rules.clusters.insert(told.shard(), told.cluster());
-            for (of, records) in table.learn(&told, &mut 0).unwrap_or_default() {
+            remote.rules.clusters.insert(me.shard, me.cluster);
+            table.rules.clusters.insert(remote.shard(), remote.cluster());
+            for (of, records) in table.learn(&remote, &mut 0).unwrap_or_default() {
                 if records == Records::Drop {
                     kept.entry(of.keyspace).and_modify(|kept| *kept -= partitions_at(of.part));
                 }
@@ -75,8 +75,8 @@ impl Machine {
         let mut lost_databases = BTreeSet::new();
         if is_new && table.installation.is_some_and(|first| first != me.cluster) {
             kept.remove(&0);
-            let known = told.iter().filter(|_| me.shard == 0);
-            lost_databases.extend(known.flat_map(|told| told.resident.database_names()));
+            let known = remote.iter().filter(|_| me.shard == 0);
+            lost_databases.extend(known.flat_map(|remote| remote.resident.database_names()));
         }
         let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
         let (mut outlook, mut heirs) = (RecoveryPreview::default(), BTreeSet::new());

@@ -138,7 +138,7 @@ impl Machine {
             return map.check(needed.unwrap_or(PartitionSet::of(0)));
         }
         if is_database(keyspace) && self.feature_level >= DATABASES_LEVEL {
-            self.check_first()?;
+            self.check_shard_zero()?;
         }
         table.check_placement(keyspace)?;
         // A cluster that waits for the other shards may yet learn that "default" is spread.
@@ -150,7 +150,7 @@ impl Machine {
     }
 
     /// Checks that this is shard 0, which has the sessions and creates keyspaces.
-    pub(crate) fn check_first(&self) -> Result<(), Rejection> {
+    pub(crate) fn check_shard_zero(&self) -> Result<(), Rejection> {
         match self.shard_table() {
             Some(table) if table.shard() != 0 => Err(Rejection::Elsewhere { shard: 0 }),
             _ => Ok(()),
@@ -170,7 +170,7 @@ impl Machine {
             | Operation::CreateKeyspace { .. }
                 if keyspace == 0 =>
             {
-                self.check_first()
+                self.check_shard_zero()
             }
             // The whole transaction is checked when it takes effect.
             Operation::Stage { .. } if is_spread => Ok(()),

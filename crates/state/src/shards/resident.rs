@@ -33,8 +33,8 @@ impl Resident {
 }
 
 /// The policy that may evict fewer keys, or else `own`.
-fn stricter(own: Policy, told: Policy) -> Policy {
-    std::cmp::min_by_key(own, told, |policy| match policy {
+fn stricter(own: Policy, remote: Policy) -> Policy {
+    std::cmp::min_by_key(own, remote, |policy| match policy {
         Policy::NoEviction => 0,
         Policy::Volatile | Policy::VolatileTtl => 1,
         Policy::AllKeys => 2,
@@ -52,11 +52,11 @@ impl ShardTable {
         self.resident != Resident::default()
     }
 
-    /// Whether `told` comes from shard 0 and has other resident settings than this table. A new
+    /// Whether `remote` comes from shard 0 and has other resident settings than this table. A new
     /// cluster of shard 0 does not count until it has heard all shards: it must first take over
     /// their copies.
-    pub(super) fn lacks_resident_of(&self, told: &Self) -> bool {
-        told.shard() == 0 && told.unheard().is_empty() && self.resident != told.resident
+    pub(super) fn lacks_resident_of(&self, remote: &Self) -> bool {
+        remote.shard() == 0 && remote.unheard().is_empty() && self.resident != remote.resident
     }
 }
 
@@ -72,9 +72,9 @@ impl Machine {
 
     /// Takes over the stricter policies that another shard knows for the keyspaces of this one. The
     /// settings of a spread keyspace have a revision instead, and the latest ones count.
-    pub(super) fn keep_stricter_policies(&mut self, table: &mut ShardTable, told: &ShardTable) {
-        let listed = told.listed.iter().map(|(id, listed)| (*id, listed.policy));
-        for (id, policy) in listed.chain([(0, told.resident.policy)]) {
+    pub(super) fn keep_stricter_policies(&mut self, table: &mut ShardTable, remote: &ShardTable) {
+        let listed = remote.listed.iter().map(|(id, listed)| (*id, listed.policy));
+        for (id, policy) in listed.chain([(0, remote.resident.policy)]) {
             let Some(own) = self.keyspaces.get_mut(&id).filter(|_| table.has(id, None)) else {
                 continue;
             };

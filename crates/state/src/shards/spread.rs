@@ -55,9 +55,13 @@ impl Machine {
 
     /// Begins to divide each keyspace that the other shard knows as spread, and that has undivided
     /// keys here. Returns whether there is any: this shard must not learn that table yet.
-    pub(super) fn divide_before(&mut self, table: &mut ShardTable, told: &ShardTable) -> bool {
+    pub(super) fn divide_before_learning(
+        &mut self,
+        table: &mut ShardTable,
+        remote: &ShardTable,
+    ) -> bool {
         let mut has_any = false;
-        for (id, spread) in told.listed.iter().filter_map(|(id, one)| Some((id, one.spread?))) {
+        for (id, spread) in remote.listed.iter().filter_map(|(id, one)| Some((id, one.spread?))) {
             let keyspace =
                 self.keyspaces.get_mut(id).filter(|_| table.rules.holds(*id) || *id == 0);
             if let Some(keyspace) = keyspace.filter(|one| !one.has_no_undivided_keys()) {
@@ -91,7 +95,7 @@ impl Machine {
 
     /// Ends the division of a keyspace whose partitions have just got their rows. Each partition
     /// inherits the keyspace's [`Arrival`]: the revisions of its move to this shard.
-    pub(super) fn note_spread(&mut self, table: &mut ShardTable, id: u32) {
+    pub(super) fn finish_spread(&mut self, table: &mut ShardTable, id: u32) {
         table.dividing.remove(&id);
         let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
         keyspace.divide();
@@ -109,7 +113,7 @@ impl Machine {
 
     /// The keyspaces for which the next entry has work: they have undivided keys, or are served and
     /// ready for their rows.
-    fn to_divide(&self) -> impl Iterator<Item = u32> {
+    fn pending_spreads(&self) -> impl Iterator<Item = u32> {
         let may_go_on = |one: &Keyspace| {
             one.is_dividing() || one.is_divided() && one.standing == Standing::Served
         };
@@ -118,7 +122,7 @@ impl Machine {
     }
 
     pub(crate) fn has_keys_to_divide(&self) -> bool {
-        self.to_divide().next().is_some()
+        self.pending_spreads().next().is_some()
     }
 
     /// Advances each spread by one entry: transfers some keys, and after the last key gives each
@@ -126,7 +130,7 @@ impl Machine {
     /// without commands, which transfers the most keys.
     pub(crate) fn divide_and_spread(&mut self, passed_ms: Option<i64>, hash: &mut EntryHash) {
         let count = passed_ms.unwrap_or(i64::MAX).saturating_mul(DIVIDED_KEYS_PER_MS);
-        for id in self.to_divide().collect::<Vec<_>>() {
+        for id in self.pending_spreads().collect::<Vec<_>>() {
             let Some(keyspace) = self.keyspaces.get_mut(&id) else { continue };
             keyspace.divide_some(count.clamp(DIVIDED_KEYS.0, DIVIDED_KEYS.1) as usize);
             if keyspace.is_dividing() || keyspace.standing != Standing::Served {
@@ -139,8 +143,8 @@ impl Machine {
                 let splits_multi = table.dividing.get(&id) == Some(&true);
                 let spread = Some(SpreadSettings { revision: 0, splits_multi, gathers_at: None });
                 table.listed.insert(id, Listed { name, cap, policy, wanted: None, spread });
-                self.note_spread(&mut table, id);
-                self.keep_table(table, hash);
+                self.finish_spread(&mut table, id);
+                self.install_table(table, hash);
             }
         }
     }
@@ -162,7 +166,7 @@ impl Machine {
     }
 
     /// Lets the other shards learn the cap and the policy of a keyspace, if it is spread.
-    pub(crate) fn note_settings(&mut self, id: u32, hash: &mut EntryHash) {
+    pub(crate) fn publish_settings(&mut self, id: u32, hash: &mut EntryHash) {
         let Some(keyspace) = self.keyspaces.get(&id).filter(|_| self.partition_map(id).is_some())
         else {
             return;
@@ -172,7 +176,7 @@ impl Machine {
             (listed.cap, listed.policy) = (keyspace.cap, keyspace.policy);
         }
         if Self::change_spread(&mut table, id, &mut self.revision, |_| ()).is_ok() {
-            self.keep_table(table, hash);
+            self.install_table(table, hash);
         }
     }
 }

@@ -162,7 +162,7 @@ impl ShardStep {
         match self {
             Self::Divide { .. } | Self::SetSpread { .. } | Self::SetActive(_) => true,
             Self::BeginTable(_) => true,
-            Self::Learn(told) => told.concerns_partitions(),
+            Self::Learn(remote) => remote.concerns_partitions(),
             _ => self.partition().is_some(),
         }
     }
@@ -179,7 +179,7 @@ impl From<rules::Refusal> for Rejection {
 
 impl ShardTable {
     /// Gives the table this cluster id, and makes it wait for all other shards.
-    pub(super) fn begin_again(&mut self, cluster: [u8; 16]) {
+    pub(super) fn await_other_shards(&mut self, cluster: [u8; 16]) {
         let others = self.addresses.keys().copied().filter(|other| *other != self.shard());
         self.rules = self.rules.clone().recover(cluster, others.collect());
     }
@@ -203,15 +203,17 @@ impl ShardTable {
     /// Checks that this shard may learn a table. It must come from another shard of this
     /// installation. Unless this cluster waits for that shard, the sender must be admitted, and
     /// must not wait itself.
-    fn check_teller(&self, told: &Self) -> Result<(), Rejection> {
-        let (from, me) = (told.rules.me, self.rules.me);
-        let hears = self.unheard().contains(&from.shard);
-        let is_foreign = self.installation.zip(told.installation).is_some_and(|(a, b)| a != b);
-        let may_learn = match hears {
+    fn check_may_learn(&self, remote: &Self) -> Result<(), Rejection> {
+        let (from, me) = (remote.rules.me, self.rules.me);
+        let is_awaited = self.unheard().contains(&from.shard);
+        let is_foreign = self.installation.zip(remote.installation).is_some_and(|(a, b)| a != b);
+        let may_learn = match is_awaited {
             // Only shard 0 can name a new installation.
-            true => told.installation.is_some() || from.shard != 0,
+            true => remote.installation.is_some() || from.shard != 0,
             // A cluster that waits may have steps that were never committed.
-            false => told.unheard().is_empty() && self.cluster_of(from.shard) == Some(from.cluster),
+            false => {
+                remote.unheard().is_empty() && self.cluster_of(from.shard) == Some(from.cluster)
+            }
         };
         if is_foreign || !may_learn || from.shard == me.shard {
             return Err(Rejection::OutOfStep);
@@ -223,53 +225,55 @@ impl ShardTable {
     /// keyspaces.
     pub(super) fn learn(
         &mut self,
-        told: &Self,
+        remote: &Self,
         revision: &mut u64,
     ) -> Result<Vec<(Partition, Records)>, Rejection> {
-        self.check_teller(told)?;
-        let (from, me) = (told.rules.me, self.rules.me);
-        let hears = self.unheard().contains(&from.shard);
+        self.check_may_learn(remote)?;
+        let (from, me) = (remote.rules.me, self.rules.me);
+        let is_awaited = self.unheard().contains(&from.shard);
         // A keyspace is gone if the sender has seen its id and no longer lists it. It is also gone
         // if an awaited sender has another name for the id: a survivor of shard 0 may have given
         // that id to a keyspace that was never committed.
-        let is_other = |id: &u32, name: &str| {
-            told.listed.get(id).map_or(told.has_seen(*id), |theirs| hears && theirs.name != name)
+        let is_gone = |id: &u32, name: &str| {
+            remote
+                .listed
+                .get(id)
+                .map_or(remote.has_seen(*id), |theirs| is_awaited && theirs.name != name)
         };
-        let gone =
-            self.listed.iter().filter(|(id, listed)| **id != 0 && is_other(id, &listed.name));
+        let gone = self.listed.iter().filter(|(id, listed)| **id != 0 && is_gone(id, &listed.name));
         let gone: BTreeSet<u32> = gone.map(|(id, _)| *id).collect();
         // Ignore the sender's rows of keyspaces that this shard knows as dropped.
         let exists = |id: u32| id == 0 || self.listed.contains_key(&id) || !self.has_seen(id);
-        let owners = told.rules.rows.iter().filter(|(part, _)| exists(part.keyspace));
+        let owners = remote.rules.rows.iter().filter(|(part, _)| exists(part.keyspace));
         let owners: Vec<_> = owners.map(|(part, row)| (*part, row.owner)).collect();
-        self.learn_tombstones(told);
+        self.learn_tombstones(remote);
         gone.iter().for_each(|id| self.unlist(*id));
-        told.spread_keyspaces().for_each(|id| self.give_default_a_row(id));
+        remote.spread_keyspaces().for_each(|id| self.give_default_a_row(id));
 
-        let news = if hears {
-            let to = told.cluster_of(me.shard).ok_or(Rejection::OutOfStep)?;
-            let answer = Answer { from, to, owners: owners.clone(), revision: told.revision };
+        let news = if is_awaited {
+            let to = remote.cluster_of(me.shard).ok_or(Rejection::OutOfStep)?;
+            let answer = Answer { from, to, owners: owners.clone(), revision: remote.revision };
             self.rules.hear(&answer, revision)?
         } else {
             self.rules.learn(&News { from, owners: owners.clone() })?
         };
         // Take over new keyspaces and later settings, but keep a move that was requested here.
         for id in owners.iter().map(|(part, _)| part.keyspace).collect::<BTreeSet<_>>() {
-            let Some(theirs) = told.listed.get(&id) else { continue };
+            let Some(theirs) = remote.listed.get(&id) else { continue };
             let own = self.listed.get(&id);
-            if own.is_none() || self.lacks_settings_of(told, id) {
+            if own.is_none() || self.lacks_settings_of(remote, id) {
                 let wanted = own.and_then(|own| own.wanted).filter(|_| theirs.spread.is_none());
                 self.listed.insert(id, Listed { wanted, ..theirs.clone() });
             }
         }
-        if self.lacks_resident_of(told) {
-            self.resident = told.resident;
+        if self.lacks_resident_of(remote) {
+            self.resident = remote.resident;
         }
-        self.active = self.active.max(told.active);
-        self.next_keyspace = self.next_keyspace.max(told.next_keyspace);
-        self.installation = self.installation.or(told.installation);
+        self.active = self.active.max(remote.active);
+        self.next_keyspace = self.next_keyspace.max(remote.next_keyspace);
+        self.installation = self.installation.or(remote.installation);
         for shard in self.used_shards() {
-            if let Some(addresses) = told.addresses.get(&shard) {
+            if let Some(addresses) = remote.addresses.get(&shard) {
                 self.addresses.entry(shard).or_insert_with(|| addresses.clone());
             }
         }
@@ -278,13 +282,13 @@ impl ShardTable {
 }
 
 impl Machine {
-    /// A copy of the table, to change it. [`Self::keep_table`] installs the result.
+    /// A copy of the table, to change it. [`Self::install_table`] installs the result.
     pub(super) fn draft_table(&self) -> Result<ShardTable, Rejection> {
         self.shard_table().cloned().ok_or(Rejection::OutOfStep)
     }
 
     /// Installs a changed table in the state, and updates all that derives from it.
-    pub(super) fn keep_table(&mut self, table: ShardTable, hash: &mut EntryHash) {
+    pub(super) fn install_table(&mut self, table: ShardTable, hash: &mut EntryHash) {
         let mut table = table.at_level(self.feature_level);
         table.forget_complete_drops();
         if table.unheard().is_empty() {
@@ -296,7 +300,7 @@ impl Machine {
         hash.shards(&encode_table(&table), self.revision);
         self.next_keyspace = table.next_keyspace;
         self.shards = Some(Arc::new(table));
-        self.follow_names(hash);
+        self.update_taken_names(hash);
         self.follow_table();
         self.distribute_cap();
     }
@@ -322,9 +326,9 @@ impl Machine {
         rules.unheard.retain(|other| addresses.contains_key(other));
         // A new cluster, or one with a new id, must first hear all other shards.
         if !self.open || table.cluster() != cluster {
-            table.begin_again(cluster);
+            table.await_other_shards(cluster);
         }
-        self.keep_table(table, hash);
+        self.install_table(table, hash);
         Ok(Outcome::Done)
     }
 
@@ -358,7 +362,7 @@ impl Machine {
         if has_id && self.feature_level >= TOMBSTONE_LEVEL && !planted::has(Bug::ReplacedReturns) {
             table.rules.replaced.insert(lost);
         }
-        table.begin_again(ShardTable::RECOVERED);
+        table.await_other_shards(ShardTable::RECOVERED);
         if self.open {
             self.revision += rules::LOST_REVISIONS;
         }
@@ -367,7 +371,7 @@ impl Machine {
 
     /// Checks that this state may create a keyspace.
     pub(crate) fn check_creation(&self, name: &str) -> Result<(), Rejection> {
-        self.check_first()?;
+        self.check_shard_zero()?;
         let table = self.shard_table();
         if table.is_some_and(|table| !table.unheard().is_empty()) {
             return Err(Rejection::AwaitingShards);
@@ -389,7 +393,7 @@ impl Machine {
     }
 
     /// Gives a new keyspace the next id, and a row if there is a table.
-    pub(crate) fn note_creation(
+    pub(crate) fn register_keyspace(
         &mut self,
         name: &str,
         cap: u64,
@@ -402,21 +406,21 @@ impl Machine {
         if let Ok(mut table) = self.draft_table() {
             table.list(id, name, cap, policy, shard);
             table.next_keyspace = self.next_keyspace;
-            self.keep_table(table, hash);
+            self.install_table(table, hash);
         } else {
-            self.follow_names(hash);
+            self.update_taken_names(hash);
         }
     }
 
     /// Removes the row of a keyspace that was dropped, if there is a table.
-    pub(crate) fn note_drop(&mut self, id: u32, hash: &mut EntryHash) {
+    pub(crate) fn unregister_keyspace(&mut self, id: u32, hash: &mut EntryHash) {
         if let Ok(mut table) = self.draft_table() {
             table.await_drop(id);
             table.unlist(id);
             self.discard_keyspace(id);
-            self.keep_table(table, hash);
+            self.install_table(table, hash);
         } else {
-            self.follow_names(hash);
+            self.update_taken_names(hash);
         }
     }
 
@@ -451,7 +455,7 @@ impl Machine {
 
     /// Fails the hashed read sets from before a partition came, left or was frozen. Hashes do not
     /// show which partitions a transaction has read.
-    fn fence(&mut self, of: Partition) {
+    fn fail_hashed_reads(&mut self, of: Partition) {
         if let Some(keyspace) = self.keyspaces.get_mut(&of.keyspace).filter(|_| of.part.is_some()) {
             keyspace.arrival.since = self.revision;
         }
@@ -459,7 +463,7 @@ impl Machine {
 
     /// Keeps, adopts or drops the records of a keyspace or a partition, as the rules have decided.
     /// If this shard becomes the owner, it records the revision of the arrival.
-    fn settle(&mut self, table: &mut ShardTable, of: Partition, records: Records) {
+    fn settle_records(&mut self, table: &mut ShardTable, of: Partition, records: Records) {
         let (id, at) = (of.keyspace, self.revision);
         if records == Records::Drop {
             // Watches still need the last changes before the freeze.
@@ -483,7 +487,7 @@ impl Machine {
                 *arrival = Arrival { since: if is_empty { at } else { arrival.since }, at };
             });
         }
-        self.fence(of);
+        self.fail_hashed_reads(of);
     }
 
     /// Applies a step.
@@ -492,7 +496,7 @@ impl Machine {
         step: &ShardStep,
         hash: &mut EntryHash,
     ) -> Result<Outcome, Rejection> {
-        if let Some(done) = self.step_of_sessions(step, hash) {
+        if let Some(done) = self.apply_session_step(step, hash) {
             return done.map(|()| Outcome::Done);
         }
         // Only an open cluster without a table begins one, as shard 0.
@@ -501,7 +505,8 @@ impl Machine {
         }
         let (mut table, mut revision) = (self.draft_table()?, self.revision);
         // Whether this cluster learns here that it replaces a lost one.
-        let hears_of_a_loss = matches!(step, ShardStep::Learn(told) if table.is_replacement(told));
+        let hears_of_a_loss =
+            matches!(step, ShardStep::Learn(remote) if table.is_replacement(remote));
         // The keyspaces and partitions whose records must follow the table.
         let mut changed = Vec::new();
         match step {
@@ -512,21 +517,21 @@ impl Machine {
                     table.rules.replaced.clear();
                 }
             }
-            ShardStep::Learn(told) => {
-                table.check_teller(told)?;
+            ShardStep::Learn(remote) => {
+                table.check_may_learn(remote)?;
                 // Undivided keys come first. A repetition of this step then learns the table.
-                if self.divide_before(&mut table, told) {
-                    self.keep_table(table, hash);
+                if self.divide_before_learning(&mut table, remote) {
+                    self.install_table(table, hash);
                     return Ok(Outcome::Done);
                 }
-                changed = table.learn(told, &mut revision)?;
+                changed = table.learn(remote, &mut revision)?;
                 // The drop of a spread keyspace takes a revision here too, so that a backup can
                 // stop before it.
                 let drops = self.partition_maps.keys().any(|id| table.has_dropped(*id));
                 revision += u64::from(drops && self.feature_level >= DROP_REVISION_LEVEL);
-                for id in told.spread_keyspaces() {
+                for id in remote.spread_keyspaces() {
                     if table.is_spread(id) && self.partition_map(id).is_none() {
-                        self.note_spread(&mut table, id);
+                        self.finish_spread(&mut table, id);
                     }
                 }
             }
@@ -540,7 +545,7 @@ impl Machine {
                 })?;
             }
             &ShardStep::SetActive(shards) => {
-                self.check_first()?;
+                self.check_shard_zero()?;
                 if !table.unheard().is_empty() {
                     return Err(Rejection::AwaitingShards);
                 }
@@ -551,7 +556,7 @@ impl Machine {
                 let known = table.takeover.served_at.entry((shard, cluster)).or_insert(at);
                 *known = at.max(*known);
             }
-            ShardStep::Withdraw => table.begin_again(table.cluster()),
+            ShardStep::Withdraw => table.await_other_shards(table.cluster()),
             ShardStep::Create { name, cap, policy, shard } => {
                 self.check_creation(name)?;
                 self.check_nothing_to_adopt(name)?;
@@ -559,7 +564,7 @@ impl Machine {
                 // `CreateKeyspace`, which also checks the memory.
                 table.cluster_of(*shard).ok_or(Rejection::OutOfStep)?;
                 let id = self.next_keyspace;
-                self.note_creation(name, *cap, *policy, *shard, hash);
+                self.register_keyspace(name, *cap, *policy, *shard, hash);
                 return Ok(Outcome::KeyspaceCreated { id });
             }
             &ShardStep::Want { keyspace, target } => {
@@ -586,7 +591,7 @@ impl Machine {
                 let of = part(keyspace, partition);
                 table.rules.freeze(of, target, target_revision, &mut revision)?;
                 self.revision = revision;
-                self.fence(of);
+                self.fail_hashed_reads(of);
             }
             &ShardStep::Decide { keyspace, partition, number, shard, cluster } => {
                 // The keyspace must exist.
@@ -618,21 +623,21 @@ impl Machine {
             self.history = History::from(Position::after(revision));
         }
         for (of, records) in changed {
-            self.settle(&mut table, of, records);
+            self.settle_records(&mut table, of, records);
         }
-        if let ShardStep::Learn(told) = step
+        if let ShardStep::Learn(remote) = step
             && hears_of_a_loss
             && self.feature_level >= RESIDENT_LEVEL
         {
-            self.keep_stricter_policies(&mut table, told);
+            self.keep_stricter_policies(&mut table, remote);
         }
         table.spread_keyspaces().for_each(|id| self.discard_if_unused(&table, id));
-        self.keep_table(table, hash);
+        self.install_table(table, hash);
         Ok(Outcome::Done)
     }
 
     /// Applies a step that concerns sessions; `None` for others.
-    fn step_of_sessions(
+    fn apply_session_step(
         &mut self,
         step: &ShardStep,
         hash: &mut EntryHash,

@@ -2,7 +2,7 @@
 //! the type and its queries; `steps` changes it.
 //!
 //! Shards *tell* (send) each other their whole tables, and *learn* (merge) them. In the methods
-//! below, `told` is the table of another shard, and `lacks_*` says whether it has newer facts. A
+//! below, `remote` is the table of another shard, and `lacks_*` says whether it has newer facts. A
 //! *row* names the owner of a keyspace, or of one partition of a spread keyspace. To *divide* a
 //! keyspace is to sort its keys into partitions before it is spread.
 
@@ -227,9 +227,9 @@ impl ShardTable {
 
     /// Whether another shard has the same settings of a spread keyspace, and so the same plan for
     /// its partitions.
-    pub fn agrees_with(&self, told: &Self, id: u32) -> bool {
+    pub fn agrees_with(&self, remote: &Self, id: u32) -> bool {
         let spread = |table: &Self| table.listed.get(&id).and_then(|listed| listed.spread);
-        spread(self) == spread(told) && self.active_shards() == told.active_shards()
+        spread(self) == spread(remote) && self.active_shards() == remote.active_shards()
     }
 
     /// The shard on which an operator gathers a spread keyspace, or shard 0 if that one is drained.
@@ -326,8 +326,8 @@ impl ShardTable {
 
     /// Whether another shard has later settings of a keyspace. Those of a spread keyspace have a
     /// revision. Otherwise only the owner's settings count.
-    pub(super) fn lacks_settings_of(&self, told: &Self, id: u32) -> bool {
-        let (Some(own), Some(theirs)) = (self.listed.get(&id), told.listed.get(&id)) else {
+    pub(super) fn lacks_settings_of(&self, remote: &Self, id: u32) -> bool {
+        let (Some(own), Some(theirs)) = (self.listed.get(&id), remote.listed.get(&id)) else {
             return false;
         };
         let owner = |table: &Self| table.rules.rows.get(&part(id, None)).map(|row| row.owner);
@@ -336,8 +336,8 @@ impl ShardTable {
             (Some(_), None) => false,
             (None, None) => {
                 (own.cap, own.policy) != (theirs.cap, theirs.policy)
-                    && owner(self) == owner(told)
-                    && told.has(id, None)
+                    && owner(self) == owner(remote)
+                    && remote.has(id, None)
             }
         }
     }
@@ -349,30 +349,30 @@ impl ShardTable {
 
     /// Whether another shard knows of a later change of a keyspace: its creation, its spread, new
     /// settings, or its drop.
-    pub fn lacks_change_of(&self, told: &Self, id: u32) -> bool {
+    pub fn lacks_change_of(&self, remote: &Self, id: u32) -> bool {
         !self.has_dropped(id)
-            && (told.has_dropped(id)
-                || told.has_seen(id) && !self.has_seen(id)
-                || told.is_spread(id) && !self.is_spread(id)
-                || self.lacks_settings_of(told, id))
+            && (remote.has_dropped(id)
+                || remote.has_seen(id) && !self.has_seen(id)
+                || remote.is_spread(id) && !self.is_spread(id)
+                || self.lacks_settings_of(remote, id))
     }
 
     /// Whether this table would change if the shard learned another one.
-    pub fn lacks_news_of(&self, told: &Self) -> bool {
+    pub fn lacks_news_of(&self, remote: &Self) -> bool {
         let is_later = |(of, own): (&Partition, &Row)| {
-            let rows = &told.rules.rows;
+            let rows = &remote.rules.rows;
             let theirs = rows.get(of).or_else(|| rows.get(&part(of.keyspace, None)));
             theirs.is_some_and(|theirs| own.owner.number < theirs.owner.number)
         };
-        let differs = |id: &u32| match told.listed.contains_key(id) {
-            true => self.lacks_settings_of(told, *id),
-            false => *id != 0 && told.has_seen(*id),
+        let differs = |id: &u32| match remote.listed.contains_key(id) {
+            true => self.lacks_settings_of(remote, *id),
+            false => *id != 0 && remote.has_seen(*id),
         };
-        self.next_keyspace < told.next_keyspace
-            || self.active < told.active
-            || self.lacks_tombstones_of(told)
-            || self.lacks_resident_of(told)
-            || told.is_spread(0) && !self.is_spread(0)
+        self.next_keyspace < remote.next_keyspace
+            || self.active < remote.active
+            || self.lacks_tombstones_of(remote)
+            || self.lacks_resident_of(remote)
+            || remote.is_spread(0) && !self.is_spread(0)
             || self.listed.keys().any(differs)
             || self.rules.rows.iter().any(is_later)
     }

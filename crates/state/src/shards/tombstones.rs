@@ -1,5 +1,5 @@
 //! Tombstones: the table's records of replaced clusters and dropped keyspaces, which must not come
-//! back. This file also decides whether to trust the table of another shard (`told`).
+//! back. This file also decides whether to trust the table of another shard (`remote`).
 //!
 //! The ids of replaced clusters stay for ever. Shards learn them from each other, so they outlast
 //! the loss of a shard.
@@ -46,24 +46,25 @@ impl ShardTable {
     /// Whether the sender of a table is admitted, or may be. A replaced cluster never is. A cluster
     /// may follow the known one of its shard if it waits for this shard, or if the known one was
     /// replaced.
-    pub fn accepts(&self, told: &Self) -> bool {
+    pub fn accepts(&self, remote: &Self) -> bool {
         let may_follow = |known| {
-            known == told.cluster()
-                || told.unheard().contains(&self.shard())
+            known == remote.cluster()
+                || remote.unheard().contains(&self.shard())
                 || self.is_replaced(known)
-                || told.is_replaced(known)
+                || remote.is_replaced(known)
         };
-        !self.is_replaced(told.cluster()) && self.cluster_of(told.shard()).is_none_or(may_follow)
+        !self.is_replaced(remote.cluster())
+            && self.cluster_of(remote.shard()).is_none_or(may_follow)
     }
 
     /// Whether a shard that once admitted this cluster now serves with another cluster in this
-    /// one's place. `self` must have been read before `told`.
-    pub fn is_disowned_by(&self, told: &Self) -> bool {
+    /// one's place. `self` must have been read before `remote`.
+    pub fn is_disowned_by(&self, remote: &Self) -> bool {
         let is_rival = |known| known != self.cluster() && !self.is_replaced(known);
-        self.cluster_of(told.shard()) == Some(told.cluster())
-            && !self.unheard().contains(&told.shard())
-            && told.unheard().is_empty()
-            && told.cluster_of(self.shard()).is_some_and(is_rival)
+        self.cluster_of(remote.shard()) == Some(remote.cluster())
+            && !self.unheard().contains(&remote.shard())
+            && remote.unheard().is_empty()
+            && remote.cluster_of(self.shard()).is_some_and(is_rival)
     }
 
     /// Whether this shard has missed a replacement that another one has seen, for example while it
@@ -93,26 +94,28 @@ impl ShardTable {
     }
 
     /// Whether [`Self::learn_tombstones`] would change anything.
-    pub(super) fn lacks_tombstones_of(&self, told: &Self) -> bool {
+    pub(super) fn lacks_tombstones_of(&self, remote: &Self) -> bool {
         let is_confirmed = |(id, pending): (&u32, &PendingDrop)| {
-            pending.awaited.contains(&told.shard()) && told.has_dropped(*id)
+            pending.awaited.contains(&remote.shard()) && remote.has_dropped(*id)
         };
-        !told.rules.replaced.is_subset(&self.rules.replaced) || self.drops.iter().any(is_confirmed)
+        !remote.rules.replaced.is_subset(&self.rules.replaced)
+            || self.drops.iter().any(is_confirmed)
     }
 
     /// Merges the tombstones of another shard, and records the drops that it confirms. Call it
     /// before dropped keyspaces leave this table.
-    pub(super) fn learn_tombstones(&mut self, told: &Self) {
-        self.rules.replaced.extend(&told.rules.replaced);
-        for (id, pending) in &told.drops {
+    pub(super) fn learn_tombstones(&mut self, remote: &Self) {
+        self.rules.replaced.extend(&remote.rules.replaced);
+        for (id, pending) in &remote.drops {
             if !self.has_dropped(*id) {
                 self.drops.insert(*id, pending.clone());
             }
         }
-        let dropped: Vec<_> = self.spread_keyspaces().filter(|id| told.has_dropped(*id)).collect();
+        let dropped: Vec<_> =
+            self.spread_keyspaces().filter(|id| remote.has_dropped(*id)).collect();
         dropped.into_iter().for_each(|id| self.await_drop(id));
-        for (_, pending) in self.drops.iter_mut().filter(|(id, _)| told.has_dropped(**id)) {
-            pending.awaited.remove(&told.shard());
+        for (_, pending) in self.drops.iter_mut().filter(|(id, _)| remote.has_dropped(**id)) {
+            pending.awaited.remove(&remote.shard());
         }
     }
 

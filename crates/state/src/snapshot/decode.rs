@@ -8,11 +8,11 @@
 use bytes::Bytes;
 
 use super::{
-    ASSEMBLY, BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
+    ASSEMBLY, BOOTS, CAUSE_BITS, CHANGES, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
     FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY,
     HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST, IS_OPEN, IS_PACKED,
     KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS,
-    STAGED, STATE, SnapshotError, USUAL_SECTION_BYTES, VERSION, WATCH,
+    STAGED, STATE, SnapshotError, USUAL_SECTION_BYTES, VERSION,
     section::{Section, announced_bytes, chain},
 };
 use crate::{
@@ -204,19 +204,19 @@ impl SnapshotDecoder {
     }
 
     /// Sections come in the order of their kinds. The kinds from `SESSIONS` to `STAGED` may repeat,
-    /// and those after `WATCH` may be missing.
+    /// and those after `CHANGES` may be missing.
     fn check_order(&self, kind: u16) -> Result<(), SnapshotError> {
         let follows = match kind {
-            END => (WATCH..=ASSEMBLY).contains(&self.last),
-            ASSEMBLY => (WATCH..=FLOORS).contains(&self.last),
-            FLOORS => (WATCH..=SHARDS).contains(&self.last),
-            SHARDS | STAGED => (WATCH..=STAGED).contains(&self.last),
-            ELEMENTS => (WATCH..=ELEMENTS).contains(&self.last),
-            CLAIMS => (WATCH..=CLAIMS).contains(&self.last),
-            ENTRIES => self.last == WATCH || self.last == ENTRIES,
-            GHOST => (WATCH..=GHOST).contains(&self.last),
+            END => (CHANGES..=ASSEMBLY).contains(&self.last),
+            ASSEMBLY => (CHANGES..=FLOORS).contains(&self.last),
+            FLOORS => (CHANGES..=SHARDS).contains(&self.last),
+            SHARDS | STAGED => (CHANGES..=STAGED).contains(&self.last),
+            ELEMENTS => (CHANGES..=ELEMENTS).contains(&self.last),
+            CLAIMS => (CHANGES..=CLAIMS).contains(&self.last),
+            ENTRIES => self.last == CHANGES || self.last == ENTRIES,
+            GHOST => (CHANGES..=GHOST).contains(&self.last),
             SESSIONS => self.last == BOOTS || self.last == SESSIONS,
-            WATCH => self.last == SESSIONS || self.last == WATCH,
+            CHANGES => self.last == SESSIONS || self.last == CHANGES,
             kind => kind == self.last + 1,
         };
         if follows { Ok(()) } else { Err(SnapshotError::Order { kind, after: self.last }) }
@@ -296,7 +296,7 @@ impl SnapshotDecoder {
             STAGED => take_staged(machine, reader)?,
             SHARDS => take_shards(machine, reader)?,
             FLOORS => take_floors(machine, reader)?,
-            WATCH => self.take_changes(reader)?,
+            CHANGES => self.take_changes(reader)?,
             ENTRIES => self.take_entries(reader)?,
             ELEMENTS => self.take_elements(reader)?,
             GHOST => self.take_ghost(reader)?,
@@ -592,7 +592,7 @@ fn name(kind: u16) -> &'static str {
         SHARDS => "shards section",
         FLOORS => "floors section",
         ASSEMBLY => "assembly section",
-        WATCH => "changes section",
+        CHANGES => "changes section",
         ENTRIES => "entries section",
         GHOST => "ghost section",
         _ => "end section",

@@ -12,11 +12,11 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    ASSEMBLY, BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
+    ASSEMBLY, BOOTS, CAUSE_BITS, CHANGES, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
     FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY,
     HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST, IS_OPEN, IS_PACKED,
     KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, MAX_SECTION_BYTES, OUTCOME, POSITION, RETIRED,
-    SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, USUAL_SECTION_BYTES, VERSION, WATCH,
+    SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, USUAL_SECTION_BYTES, VERSION,
     section::{SectionWriter, chain},
 };
 use crate::{
@@ -323,7 +323,7 @@ fn sessions(machine: &Machine) -> impl Iterator<Item = SectionWriter> + use<> {
 fn changes(history: History) -> impl Iterator<Item = SectionWriter> {
     let floor = history.floor();
     let begin = move || {
-        let mut section = SectionWriter::new(WATCH, VERSION, 256);
+        let mut section = SectionWriter::new(CHANGES, VERSION, 256);
         put_change_position(&mut section.out, floor);
         section
     };

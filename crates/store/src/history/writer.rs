@@ -27,7 +27,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 /// The most events in a page. An event has less than 2 KiB.
 const PAGE_EVENTS: usize = 256;
 /// The most events read for one page, because other readers and new events wait meanwhile.
-const PAGE_LOOKS: usize = 4096;
+const MAX_SCANNED_EVENTS: usize = 4096;
 
 /// The state of the thread.
 pub(super) struct Writer {
@@ -36,7 +36,7 @@ pub(super) struct Writer {
     /// `None` until it is opened, and after a failure.
     database: Option<Database>,
     /// Why the database is closed, for readers.
-    why_not: String,
+    closed_reason: String,
     /// When to reopen the database after a failure, in monotonic time.
     retry_at: Duration,
     /// The delay after the next failure.
@@ -46,27 +46,27 @@ pub(super) struct Writer {
     /// The number of events since the last flush.
     unflushed: usize,
     /// How many dropped events an `EventsLost` event already accounts for.
-    told_lost: u64,
+    recorded_lost: u64,
     /// The wall clock at startup.
     begun_ms: i64,
     /// Whether the end of the previous run was checked.
-    looked_back: bool,
+    has_checked_last_run: bool,
 }
 
 impl Writer {
     pub(super) fn new(queue: Arc<Queue>, options: Options) -> Self {
         Self {
-            told_lost: options.lost.get(),
+            recorded_lost: options.lost.get(),
             begun_ms: options.clock.wall().0,
             queue,
             options,
             database: None,
-            why_not: "it is being opened".into(),
+            closed_reason: "it is being opened".into(),
             retry_at: Duration::ZERO,
             pause: RETRY.0,
             flushed_at: None,
             unflushed: 0,
-            looked_back: false,
+            has_checked_last_run: false,
         }
     }
 
@@ -84,7 +84,7 @@ impl Writer {
             if self.unflushed > 0 && (due || work.closing) {
                 self.flush();
             }
-            if work.closing && !self.goes_on_closing() {
+            if work.closing && !self.has_events_to_drain() {
                 break;
             }
         }
@@ -95,7 +95,7 @@ impl Writer {
     }
 
     /// Whether a closing history still has events that can be written.
-    fn goes_on_closing(&self) -> bool {
+    fn has_events_to_drain(&self) -> bool {
         self.database.is_some() && self.queue.has_events()
     }
 
@@ -122,15 +122,15 @@ impl Writer {
             Ok(database) => self.database = Some(database),
             Err(fault) => return self.fail(fault),
         }
-        let looked_back = std::mem::replace(&mut self.looked_back, true);
+        let has_checked_last_run = std::mem::replace(&mut self.has_checked_last_run, true);
         // The last event of a damaged history is unknown.
-        if !self.tell_damage() && !looked_back {
-            self.look_back();
+        if !self.record_damage() && !has_checked_last_run {
+            self.record_unclean_stop();
         }
     }
 
     /// Records an unclean stop if the previous run did not end properly.
-    fn look_back(&mut self) {
+    fn record_unclean_stop(&mut self) {
         let Some(database) = &self.database else { return };
         match database.last() {
             Ok(Some(last)) if !is_end(&last) => {
@@ -144,7 +144,7 @@ impl Writer {
     }
 
     /// Records that a part of the history was damaged. Returns whether that was the case.
-    fn tell_damage(&mut self) -> bool {
+    fn record_damage(&mut self) -> bool {
         let damage = self.database.as_mut().and_then(Database::take_damage);
         let is_damaged = damage.is_some();
         if let Some(error) = damage {
@@ -160,10 +160,10 @@ impl Writer {
     fn fail(&mut self, fault: Fault) {
         let (Fault::Unavailable(why) | Fault::Damaged(why)) = fault;
         // Report each cause once, and ignore a lock that is released within the first delay.
-        if self.why_not != why && self.pause > RETRY.0 {
+        if self.closed_reason != why && self.pause > RETRY.0 {
             tracing::warn!("the history cannot be written; events wait in memory: {why}");
         }
-        self.why_not = why;
+        self.closed_reason = why;
         self.retry_at = self.now() + self.pause;
         self.pause = (2 * self.pause).min(RETRY.1);
         self.unflushed = 0;
@@ -203,11 +203,11 @@ impl Writer {
             }
         }
         self.queue.put_back(events);
-        self.tell_damage();
+        self.record_damage();
         let lost = self.options.lost.get();
-        if self.database.is_some() && lost > self.told_lost {
-            self.append_own(&Kind::EventsLost { count: lost - self.told_lost });
-            self.told_lost = lost;
+        if self.database.is_some() && lost > self.recorded_lost {
+            self.append_own(&Kind::EventsLost { count: lost - self.recorded_lost });
+            self.recorded_lost = lost;
         }
     }
 
@@ -243,7 +243,7 @@ impl Writer {
     fn answer(&mut self, read: Read) {
         // The reader may have given up.
         let _ = read.reply.send(self.page(read.from));
-        self.tell_damage();
+        self.record_damage();
     }
 
     /// Reads the next page, without the events that have expired.
@@ -252,13 +252,13 @@ impl Writer {
         let Some(database) = &mut self.database else {
             return Err(Error::Unavailable(format!(
                 "the history cannot be read: {}",
-                self.why_not
+                self.closed_reason
             )));
         };
         let mut page = Page { next: from.after, ..Page::default() };
         let mut looks = 0;
         let read = database.read(from.after, |event| {
-            if looks == PAGE_LOOKS || page.events.len() == PAGE_EVENTS {
+            if looks == MAX_SCANNED_EVENTS || page.events.len() == PAGE_EVENTS {
                 page.more = true;
                 return false;
             }
@@ -273,7 +273,10 @@ impl Writer {
             Ok(()) => Ok(page),
             Err(fault) => {
                 self.fail(fault);
-                Err(Error::Unavailable(format!("the history cannot be read: {}", self.why_not)))
+                Err(Error::Unavailable(format!(
+                    "the history cannot be read: {}",
+                    self.closed_reason
+                )))
             }
         }
     }

@@ -74,7 +74,7 @@ pub struct OpenedDir {
 impl OpenedDir {
     /// Whether the path now leads to another directory or to none, for example because a disk was
     /// mounted over the open one.
-    pub fn is_taken(&self) -> bool {
+    pub fn is_replaced(&self) -> bool {
         match fs::metadata(&self.lock) {
             Ok(found) => (found.dev(), found.ino()) != (self.device, self.inode),
             Err(error) => error.kind() == io::ErrorKind::NotFound,

@@ -102,7 +102,7 @@ fn run(input: &[u8]) -> bool {
     let written = write_segments(&log, &pieces[1..]);
     let marker =
         Marker::create(&mark_path, OWNER, syncer.clone()).expect("the mark can be created");
-    marker.strict(|record| *record = mark).expect("the mark can be written");
+    marker.change_durably(|record| *record = mark).expect("the mark can be written");
     let options =
         LogOptions { segment_bytes: Some(4096), ..LogOptions::new(&dir.0, OWNER.incarnation) };
     let open = || -> Result<_, StoreError> {

@@ -4,9 +4,10 @@
 //! `synced`. It exposes a log that a faulty disk has shortened. A thread raises the mark at most
 //! [`MARK_EVERY`] after a sync, so losses from the last moments before a crash go undetected.
 //!
-//! Before entries in this range are removed, the mark is changed and synced (`Marker::strict`). It
-//! is lowered before a truncation and moved forward before a purge. So after a crash at any step,
-//! the log is complete from `first` to `synced`, perhaps with more entries at both ends.
+//! Before entries in this range are removed, the mark is changed and synced
+//! (`Marker::change_durably`). It is lowered before a truncation and moved forward before a purge.
+//! So after a crash at any step, the log is complete from `first` to `synced`, perhaps with more
+//! entries at both ends.
 //!
 //! The mark also holds the committed position, always that of a synced entry.
 
@@ -202,7 +203,7 @@ impl Marker {
     }
 
     /// Changes the mark durably, in both slots, before returning.
-    pub(super) fn strict(&self, change: impl FnOnce(&mut MarkRecord)) -> io::Result<()> {
+    pub(super) fn change_durably(&self, change: impl FnOnce(&mut MarkRecord)) -> io::Result<()> {
         let mut file = self.file.lock();
         let record = {
             let mut wanted = self.wanted.lock();
@@ -313,7 +314,7 @@ mod tests {
             MarkRecord { synced: at(5), committed: at(4), ..MarkRecord::default() }
         );
         marker.raise(at(9), at(9));
-        marker.strict(|mark| mark.synced = at(3)).unwrap();
+        marker.change_durably(|mark| mark.synced = at(3)).unwrap();
         assert_eq!(on_disk().synced, at(3));
         marker.write_pending().unwrap();
         assert_eq!(on_disk().synced, at(3), "the pending record was replaced");

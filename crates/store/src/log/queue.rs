@@ -21,10 +21,24 @@ const MAX_WAITING_APPENDS: usize = 16 * 1024;
 pub(super) enum Op {
     /// `epoch` is the number of truncations before the append. `starts_at` is the log's new first
     /// index, if the append changes it.
-    Append { records: Vec<Record>, epoch: u64, starts_at: Option<u64>, done: Done },
-    Vote { vote: VoteRecord, done: Done },
-    Truncate { keep: Option<Position>, done: Done },
-    Purge { upto: Position, done: Done },
+    Append {
+        records: Vec<Record>,
+        epoch: u64,
+        starts_at: Option<u64>,
+        done: Done,
+    },
+    Vote {
+        vote: VoteRecord,
+        done: Done,
+    },
+    Truncate {
+        keep: Option<Position>,
+        done: Done,
+    },
+    Purge {
+        upto: Position,
+        done: Done,
+    },
     Committed(Option<Position>),
 }
 
@@ -82,9 +96,9 @@ pub(super) struct Queue {
     /// so no append is too large.
     max_bytes: usize,
     /// Signals new operations or the end.
-    came: Condvar,
+    work_queued: Condvar,
     /// Signals free space in the queue.
-    went: Condvar,
+    space_freed: Condvar,
     /// Signals a failure.
     ended: Notify,
 }
@@ -101,8 +115,8 @@ impl Queue {
         Self {
             waiting: Mutex::default(),
             max_bytes,
-            came: Condvar::new(),
-            went: Condvar::new(),
+            work_queued: Condvar::new(),
+            space_freed: Condvar::new(),
             ended: Notify::new(),
         }
     }
@@ -130,7 +144,7 @@ impl Queue {
                 return Ok(waiting);
             }
             waiting.appends_waiting_for_space += 1;
-            self.went.wait(&mut waiting);
+            self.space_freed.wait(&mut waiting);
             waiting.appends_waiting_for_space -= 1;
         }
     }
@@ -151,14 +165,14 @@ impl Queue {
         waiting.ops.push_back(op);
         drop(waiting);
         if wake {
-            self.came.notify_one();
+            self.work_queued.notify_one();
         }
     }
 
     /// Wakes the writer if the queue is not empty.
     pub(super) fn nudge(&self) {
         if !self.waiting.lock().ops.is_empty() {
-            self.came.notify_one();
+            self.work_queued.notify_one();
         }
     }
 
@@ -173,7 +187,7 @@ impl Queue {
                 return Taken::End;
             }
             waiting.writer_waits = true;
-            self.came.wait(&mut waiting);
+            self.work_queued.wait(&mut waiting);
             waiting.writer_waits = false;
         }
     }
@@ -188,15 +202,15 @@ impl Queue {
         waiting.appends = waiting.appends.saturating_sub(appends);
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
         if waiting.appends_waiting_for_space > 0 {
-            self.went.notify_all();
+            self.space_freed.notify_all();
         }
     }
 
     /// Closes the queue. The writer still completes the queued operations.
     pub(super) fn close(&self) {
         self.waiting.lock().closing = true;
-        self.came.notify_all();
-        self.went.notify_all();
+        self.work_queued.notify_all();
+        self.space_freed.notify_all();
     }
 
     /// Closes the queue at once and returns the queued operations, which will not run.
@@ -205,8 +219,8 @@ impl Queue {
         waiting.failure.get_or_insert(failure);
         let ops = std::mem::take(&mut waiting.ops);
         drop(waiting);
-        self.came.notify_all();
-        self.went.notify_all();
+        self.work_queued.notify_all();
+        self.space_freed.notify_all();
         self.ended.notify_waiters();
         ops
     }

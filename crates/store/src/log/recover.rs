@@ -95,7 +95,9 @@ pub(super) fn open(
     }
     let found = MarkRecord { synced: memory.last, committed: memory.committed, ..mark };
     if found != mark {
-        marker.strict(|mark| *mark = found).map_err(StoreError::io("write the mark of", dir))?;
+        marker
+            .change_durably(|mark| *mark = found)
+            .map_err(StoreError::io("write the mark of", dir))?;
     }
     Ok(Opened { memory, appender, segments, spares })
 }
@@ -186,7 +188,7 @@ impl Scan {
     }
 
     /// Whether this entry comes after the mark's `synced`, and so may be only in the page cache.
-    fn is_behind_mark(&self, index: u64) -> bool {
+    fn is_after_mark(&self, index: u64) -> bool {
         self.mark.synced.is_none_or(|synced| synced.index < index)
             && !planted::has(Bug::TrustedPageCache)
     }
@@ -214,7 +216,7 @@ impl Scan {
         }
         let path = segment.file.path.clone();
         let failed = |error| StoreError::io("write", &path)(error);
-        let mut is_rewritten = self.is_behind_mark(header.first);
+        let mut is_rewritten = self.is_after_mark(header.first);
         if is_rewritten {
             segment.file.file.write_all_at(&header.encode().0, 0).map_err(failed)?;
         }
@@ -223,7 +225,7 @@ impl Scan {
             let place = cursor.place();
             match cursor.next().map_err(|error| unreadable(dir, error))? {
                 Ok(record) => {
-                    if self.is_behind_mark(record.index) {
+                    if self.is_after_mark(record.index) {
                         rewrite(&segment.file, place, &record).map_err(failed)?;
                         is_rewritten = true;
                     }

@@ -93,7 +93,7 @@ struct State {
     /// Why the last attempt to create a file failed.
     failure: Option<io::Error>,
     /// The disk is nearly full, so one spare is enough.
-    cramped: bool,
+    is_disk_low: bool,
     stopped: bool,
     /// When the writer took its last file.
     taken_at: Option<Instant>,
@@ -136,10 +136,10 @@ impl Spares {
     }
 
     /// Sets whether to keep only one spare because the disk is nearly full.
-    pub(super) fn set_cramped(&self, cramped: bool) {
+    pub(super) fn set_disk_low(&self, is_disk_low: bool) {
         let mut state = self.state.lock();
-        if state.cramped != cramped {
-            state.cramped = cramped;
+        if state.is_disk_low != is_disk_low {
+            state.is_disk_low = is_disk_low;
             self.changed.notify_all();
         }
     }
@@ -164,7 +164,7 @@ impl Spares {
     pub(super) fn run(&self) {
         let mut state = self.state.lock();
         while !state.stopped {
-            let keep = if state.cramped { 1 } else { MAX_SPARES };
+            let keep = if state.is_disk_low { 1 } else { MAX_SPARES };
             if state.ready.is_empty() {
                 drop(state);
                 let filled = self.create().and_then(|file| self.fill(file));
@@ -229,7 +229,7 @@ impl Spares {
                 left -= now;
                 throttle.rest(|| {
                     let state = self.state.lock();
-                    !state.has_time || state.cramped
+                    !state.has_time || state.is_disk_low
                 });
             }
             out.finish()

@@ -132,7 +132,7 @@ impl Writer {
     fn append(&mut self, records: &[Record], epoch: u64, starts_at: Option<u64>) -> io::Result<()> {
         // A log that never had an entry begins at this index. Release any segments.
         if let Some(first) = starts_at {
-            self.shared.marker.strict(|mark| mark.first = first)?;
+            self.shared.marker.change_durably(|mark| mark.first = first)?;
             self.appender.purge(u64::MAX);
         }
         let Appended { report, cost: waiting, epoch: newest } = &mut self.appended;
@@ -157,7 +157,7 @@ impl Writer {
             _ => *position = keep.filter(|_| position.is_some()),
         };
         let mut first = 0;
-        self.shared.marker.strict(|mark| {
+        self.shared.marker.change_durably(|mark| {
             lower(&mut mark.synced);
             lower(&mut mark.committed);
             first = mark.first;
@@ -175,7 +175,7 @@ impl Writer {
 
     /// Raises the mark before releasing the segments.
     fn purge(&mut self, upto: Position) -> io::Result<()> {
-        self.shared.marker.strict(|mark| {
+        self.shared.marker.change_durably(|mark| {
             assert!(
                 mark.purged.is_none_or(|purged| purged.index <= upto.index),
                 "the purged position goes back to {upto:?}"

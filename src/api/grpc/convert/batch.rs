@@ -6,9 +6,9 @@
 use prost::Message;
 
 use super::{
-    consistency,
+    check_unset, consistency,
     elements::elements_response,
-    get_response, prefixed, session, unset,
+    get_response, prefixed, session,
     write::{delete_response, increment_response, set_response, touch_response},
 };
 use crate::{
@@ -77,7 +77,7 @@ impl TryFrom<pb::BatchRequest> for Batch {
             )));
         }
         let requests = match session {
-            Some(session) => vec![Request::Write(one_write(operations, session, returning)?)],
+            Some(session) => vec![Request::Write(session_write(operations, session, returning)?)],
             None => operations
                 .into_iter()
                 .map(|(keyspace, operation)| {
@@ -91,7 +91,7 @@ impl TryFrom<pb::BatchRequest> for Batch {
 
 /// Turns the batch of a session into one write, whose outcome the session keeps. `returning` is the
 /// number of its writes that return a value.
-fn one_write(
+fn session_write(
     operations: Vec<(KeyspaceName, TxnOperation)>,
     session: SessionId,
     returning: usize,
@@ -136,10 +136,11 @@ pub(super) fn batch_operation(
     operation: pb::BatchOperation,
     parent: &str,
 ) -> Result<(KeyspaceName, TxnOperation)> {
-    let session_unset = |session: &Option<pb::Session>| unset(session.is_some(), "session", parent);
+    let session_unset =
+        |session: &Option<pb::Session>| check_unset(session.is_some(), "session", parent);
     let write = match operation.operation {
         Some(Wire::Get(request)) => {
-            unset(request.read.is_some(), "read", parent)?;
+            check_unset(request.read.is_some(), "read", parent)?;
             let Read { keyspace, key, .. } = request.try_into()?;
             return Ok((keyspace, TxnOperation::Get(key)));
         }
@@ -172,7 +173,7 @@ pub(super) fn batch_operation(
             Write::try_from(request)?
         }
         Some(Wire::Look(request)) => {
-            unset(request.read.is_some(), "read", parent)?;
+            check_unset(request.read.is_some(), "read", parent)?;
             let Read { keyspace, key, look, .. } = request.try_into()?;
             let read = look.map(|look| TxnOperation::Query(key.clone(), look));
             return Ok((keyspace, read.unwrap_or(TxnOperation::Get(key))));

@@ -40,7 +40,7 @@ fn score(value: f64) -> Result<Score> {
 }
 
 /// Packs the elements of a Set request into a value, and returns the value with its type.
-pub(super) fn packed(elements: &pb::Elements) -> Result<(Bytes, ValueType)> {
+pub(super) fn pack_elements(elements: &pb::Elements) -> Result<(Bytes, ValueType)> {
     let value_type = value_type(elements.r#type)?;
     if value_type == ValueType::Hash {
         let field = |one: &pb::Element| {
@@ -123,12 +123,12 @@ fn hash_edit(edit: Option<pb::edit_request::Edit>) -> Result<HashEdit> {
             let fields = list.elements.into_iter().map(|one| (one.name, one.value)).collect();
             Ok(HashEdit::Set { fields, if_absent: false })
         }
-        Some(Edit::Remove(list)) => Ok(HashEdit::Delete(names(list))),
+        Some(Edit::Remove(list)) => Ok(HashEdit::Delete(element_values(list))),
         _ => Err(Error::Invalid("a hash can only be edited by `add` and `remove`".into())),
     }
 }
 
-fn names(list: pb::ElementList) -> Vec<Bytes> {
+fn element_values(list: pb::ElementList) -> Vec<Bytes> {
     list.elements.into_iter().map(|element| element.value).collect()
 }
 
@@ -162,7 +162,7 @@ impl TryFrom<pb::EditRequest> for Write {
                 operation: Operation::EditHash { key, edit: hash_edit(edit)? },
             });
         }
-        let push = |end, list| Edit::Push { end, elements: names(list), creates: true };
+        let push = |end, list| Edit::Push { end, elements: element_values(list), creates: true };
         let edit = match (edit, value_type) {
             (Some(Wire::Add(list)), ValueType::List | ValueType::Stream) => push(End::Last, list),
             (Some(Wire::Add(list)), ValueType::SortedSet) => {
@@ -170,9 +170,9 @@ impl TryFrom<pb::EditRequest> for Write {
                 let members = list.elements.into_iter().map(member).collect::<Result<_>>()?;
                 Edit::Score { members, rule: ScoreRule::default() }
             }
-            (Some(Wire::Add(list)), _) => Edit::Add(names(list)),
+            (Some(Wire::Add(list)), _) => Edit::Add(element_values(list)),
             (Some(Wire::AddFirst(list)), _) => push(End::First, list),
-            (Some(Wire::Remove(list)), _) => Edit::Remove(names(list)),
+            (Some(Wire::Remove(list)), _) => Edit::Remove(element_values(list)),
             (Some(Wire::AddScore(one)), _) => Edit::Increment {
                 by: score(one.score)?,
                 member: one.value,
@@ -252,7 +252,7 @@ impl TryFrom<pb::LookRequest> for Read {
                 skip: 0,
                 most: all(request.limit),
             },
-            Some(Wire::Members(list)) => Wanted::Members(names(list)),
+            Some(Wire::Members(list)) => Wanted::Members(element_values(list)),
             Some(Wire::Rank(member)) => Wanted::Rank { member, backwards: request.reverse },
             None => {
                 return Err(Error::Invalid(

@@ -24,13 +24,14 @@ fn policy(policy: i32) -> Result<Option<Policy>> {
     })
 }
 
-/// The operation that creates a keyspace. It gets `unnamed` unless the request names a policy.
+/// The operation that creates a keyspace. It gets `default_policy` unless the request names a
+/// policy.
 pub(in crate::api::grpc) fn create_keyspace(
     request: pb::CreateKeyspaceRequest,
-    unnamed: Policy,
+    default_policy: Policy,
 ) -> Result<Operation> {
     validate_keyspace_name(&request.name)?;
-    let policy = policy(request.policy)?.unwrap_or(unnamed);
+    let policy = policy(request.policy)?.unwrap_or(default_policy);
     Ok(Operation::CreateKeyspace { name: request.name, cap: request.cap_bytes, policy })
 }
 

@@ -113,7 +113,7 @@ fn consistency(read: Option<pb::ReadOptions>) -> Result<Consistency> {
 
 /// Refuses a field on a single operation, because only its `parent` (a batch or a transaction) may
 /// set that field.
-fn unset(is_set: bool, field: &str, parent: &str) -> Result<()> {
+fn check_unset(is_set: bool, field: &str, parent: &str) -> Result<()> {
     if !is_set {
         return Ok(());
     }

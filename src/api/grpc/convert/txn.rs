@@ -2,7 +2,7 @@
 
 use super::{
     batch::{batch_operation, operation_result},
-    prefixed, session, unset,
+    check_unset, prefixed, session,
 };
 use crate::{
     error::{Error, Result},
@@ -85,7 +85,7 @@ fn compare(compare: pb::Compare) -> Result<Compare> {
 
 fn branch(branch: &str, operations: Vec<pb::BatchOperation>) -> Result<Vec<TxnOperation>> {
     let operations = operations.into_iter().enumerate().map(|(i, operation)| {
-        unset(names_keyspace(&operation), "keyspace", "transaction")
+        check_unset(names_keyspace(&operation), "keyspace", "transaction")
             .and_then(|()| batch_operation(operation, "transaction"))
             .map(|(_, operation)| operation)
             .map_err(|error| {

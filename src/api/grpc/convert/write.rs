@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{elements::packed, session, ttl, ttl_ms};
+use super::{elements::pack_elements, session, ttl, ttl_ms};
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
@@ -61,7 +61,7 @@ impl TryFrom<pb::SetRequest> for Write {
         let (value, value_type) = match (request.hash, request.elements) {
             (None, None) => (request.value, ValueType::String),
             (Some(hash), None) if request.value.is_empty() => (pack(&hash)?, ValueType::Hash),
-            (None, Some(elements)) if request.value.is_empty() => packed(&elements)?,
+            (None, Some(elements)) if request.value.is_empty() => pack_elements(&elements)?,
             _ => {
                 return Err(Error::Invalid(
                     "only one of value, hash and elements may be set; leave the others out".into(),

@@ -41,20 +41,20 @@ pub(super) async fn read(state: Weak<Mutex<State>>) {
     let mut polls = 0;
     loop {
         sleep(POLL_INTERVAL).await;
-        let Some(now) = with(&state, |state| state.polls) else { return };
+        let Some(now) = with_state(&state, |state| state.polls) else { return };
         if std::mem::replace(&mut polls, now) != now {
             continue;
         }
-        with(&state, State::adjust_depth);
+        with_state(&state, State::adjust_depth);
         // When the response budget last had room. The stream fails `limits.unread` after that.
-        let mut has_room = Instant::now();
-        let mut go_on = |cx: &mut Context<'_>| {
-            let is_blocked = with(&state, |state| {
+        let mut had_room_at = Instant::now();
+        let mut poll_while_blocked = |cx: &mut Context<'_>| {
+            let is_blocked = with_state(&state, |state| {
                 let is_blocked = state.is_blocked && state.polls == polls;
                 if is_blocked && state.read_ahead(cx) {
-                    has_room = Instant::now();
+                    had_room_at = Instant::now();
                 }
-                if is_blocked && has_room.elapsed() > state.api.limits.unread {
+                if is_blocked && had_room_at.elapsed() > state.api.limits.unread {
                     state.give_up();
                 }
                 is_blocked
@@ -62,12 +62,12 @@ pub(super) async fn read(state: Weak<Mutex<State>>) {
             if is_blocked == Some(true) { Poll::Pending } else { Poll::Ready(()) }
         };
         // Nothing wakes this task when the transport asks again, so a timeout rechecks.
-        while timeout(POLL_INTERVAL, poll_fn(&mut go_on)).await.is_err() {}
+        while timeout(POLL_INTERVAL, poll_fn(&mut poll_while_blocked)).await.is_err() {}
     }
 }
 
 /// Calls `look` with the locked state; `None` if the stream has been dropped.
-fn with<T>(state: &Weak<Mutex<State>>, look: impl FnOnce(&mut State) -> T) -> Option<T> {
+fn with_state<T>(state: &Weak<Mutex<State>>, look: impl FnOnce(&mut State) -> T) -> Option<T> {
     let state = state.upgrade()?;
     let mut state = state.lock();
     Some(look(&mut state))

@@ -221,7 +221,7 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
     let steps = parse(&arguments[2..])?;
     let written = steps.iter().filter(|step| !matches!(step.subcommand, Subcommand::Get));
     let Some(end) = written.map(|step| step.range.end()).max() else {
-        return look(&arguments[1], steps);
+        return plan_reads(&arguments[1], steps);
     };
     let key = arguments[1].clone();
     Plan::optimistic([&arguments[1]], move |txn| {
@@ -236,7 +236,7 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
             Ok::<_, Reply>(step.subcommand.run_over(step.range, &old, &mut changed))
         };
         let replies = budget::collect(steps.iter().map(run))?;
-        for (at, part) in parts(old, changed) {
+        for (at, part) in changed_runs(old, changed) {
             let old = string(txn.get(&key)?)?.unwrap_or_default();
             overwrite(txn, &key, old, at, &part.into())?;
         }
@@ -246,19 +246,19 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// Joins the changed bytes into runs, each with its offset. A run includes gaps of fewer than `GAP`
 /// unchanged bytes.
-fn parts(old: Bytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
+fn changed_runs(old: Bytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
     const GAP: usize = 32;
-    let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
+    let mut changed_runs: Vec<(usize, Vec<u8>)> = Vec::new();
     for (at, byte) in changed.into_iter().filter(|(at, byte)| old.get(*at) != Some(byte)) {
-        match parts.last_mut() {
+        match changed_runs.last_mut() {
             Some((start, part)) if at < *start + part.len() + GAP => {
                 let gap = *start + part.len()..at;
                 part.extend(gap.map(|at| old.get(at).copied().unwrap_or(0)).chain([byte]));
             }
-            _ => parts.push((at, vec![byte])),
+            _ => changed_runs.push((at, vec![byte])),
         }
     }
-    parts
+    changed_runs
 }
 
 fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {
@@ -266,11 +266,11 @@ fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {
     if steps.iter().any(|step| !matches!(step.subcommand, Subcommand::Get)) {
         return Err(Reply::error("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    look(&arguments[1], steps)
+    plan_reads(&arguments[1], steps)
 }
 
 /// Plans a command that has only GET subcommands. It reads only the bytes that the fields span.
-fn look(key: &Bytes, steps: Vec<FieldAccess>) -> Result<Plan, Reply> {
+fn plan_reads(key: &Bytes, steps: Vec<FieldAccess>) -> Result<Plan, Reply> {
     let start = steps.iter().map(|step| step.range.first / 8).min().unwrap_or(0);
     let end = steps.iter().map(|step| step.range.end()).max().unwrap_or(0);
     Plan::read_bytes(key, start..end, move |bytes, _| {

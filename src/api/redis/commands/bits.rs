@@ -75,12 +75,12 @@ pub(super) fn check_length(txn: &CheckedTxn<'_>, bytes: usize) -> Result<(), Rep
 }
 
 /// Parses a bit offset into the index of its byte, and the bit's shift within that byte.
-fn place(offset: &Bytes) -> Result<(usize, u32), Reply> {
+fn locate(offset: &Bytes) -> Result<(usize, u32), Reply> {
     bit_offset(offset, 1).map(|bit| (bit / 8, 7 - (bit % 8) as u32))
 }
 
 fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
-    let (byte, shift) = place(&arguments[2])?;
+    let (byte, shift) = locate(&arguments[2])?;
     let is_set = match &arguments[3][..] {
         b"0" => false,
         b"1" => true,
@@ -102,7 +102,7 @@ fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn getbit(arguments: &Arguments) -> Result<Plan, Reply> {
-    let (byte, shift) = place(&arguments[2])?;
+    let (byte, shift) = locate(&arguments[2])?;
     Plan::read_bytes(&arguments[1], byte..byte + 1, move |bytes, _| {
         Reply::Integer(bytes.first().map_or(0, |byte| byte >> shift & 1).into())
     })
@@ -137,8 +137,8 @@ impl InclusiveRange {
         if self.first < 0 && self.last < 0 && self.first > self.last {
             return None;
         }
-        let place = |at: i64| if at < 0 { at.saturating_add(length).max(0) } else { at };
-        let (first, last) = (place(self.first), place(self.last).min(length - 1));
+        let locate = |at: i64| if at < 0 { at.saturating_add(length).max(0) } else { at };
+        let (first, last) = (locate(self.first), locate(self.last).min(length - 1));
         (first <= last).then(|| first as usize * unit..(last as usize + 1) * unit)
     }
 }

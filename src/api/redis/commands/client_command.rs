@@ -1,8 +1,8 @@
 //! CLIENT: describes, ends and pauses connections. `client_tracking` has its commands for
 //! client-side caching.
 //!
-//! LIST, KILL and UNBLOCK first run on this node. For an administrator, `everywhere` then sends
-//! them to the other nodes, which run them in `for_member`, and merges the replies.
+//! LIST, KILL and UNBLOCK first run on this node. For an administrator, `merge_member_replies` then
+//! sends them to the other nodes, which run them in `for_member`, and merges the replies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ use crate::{
 /// The first word of a command that goes to other members.
 pub(crate) const CLIENT: &[u8] = b"client";
 /// How long to wait for other members, which answer from memory.
-const PATIENCE: Duration = Duration::from_millis(300);
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(300);
 const NO_CLIENT: &str = "ERR No such client";
 
 /// How the subcommand runs.
@@ -127,7 +127,7 @@ fn client(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
 /// Runs an administrator's LIST, KILL or UNBLOCK on the other nodes, and merges their answers into
 /// this node's `reply`: lists are joined, and counts are added. Unreachable nodes are left out.
 /// Other roles get `reply` unchanged.
-pub(crate) async fn everywhere(
+pub(crate) async fn merge_member_replies(
     client: &Client,
     arguments: &Arguments,
     reply: Result<Reply, Reply>,
@@ -139,7 +139,8 @@ pub(crate) async fn everywhere(
     }
     let (others, mut words) = (cluster.other_nodes(), arguments.to_vec());
     words[0] = Bytes::from_static(CLIENT);
-    let asked = others.iter().map(|member| cluster.ask_redis(member, words.clone(), PATIENCE));
+    let asked =
+        others.iter().map(|member| cluster.ask_redis(member, words.clone(), MEMBER_TIMEOUT));
     let answers = join_all(asked).await.into_iter().filter_map(|answer| answer.ok()?.pop());
     Ok(match reply {
         Ok(Reply::Text(format, text)) => {

@@ -44,7 +44,7 @@ pub(crate) fn tracking<'a>(
             }
             _ => return Err(Reply::error(SYNTAX)),
         }
-        let options = check(client.caching.as_deref(), options, reads)?;
+        let options = merge_options(client.caching.as_deref(), options, reads)?;
         // Invalidations come from the node's watch. Once it runs, no change is missed.
         let notified = client.node.notifications.begin(client.ctx().timeout).await;
         let notified = notified.map_err(|error| client.fail_setup(error))?;
@@ -166,7 +166,7 @@ fn overlapping(prefix: &[u8], which: &str, other: &[u8]) -> Reply {
 
 /// Checks new options against the client's current ones, `now`. Returns the new options with the
 /// current prefixes added.
-fn check(
+fn merge_options(
     now: Option<&Caching>,
     mut options: TrackingOptions,
     reads: CachedReads,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     connection_commands::database_of,
-    dumps::{encode, put, whole},
+    dumps::{encode, put, read_whole_value},
     keys::{SAME_KEY, copy, copy_options},
 };
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "copy",
         -3,
         Keys::WriteTwo,
-        Run::Subcommand(copies),
+        Run::Subcommand(choose_copy_run),
         "Copies a value to another key",
     ),
     Command::new("move", 3, Keys::Write, Run::Node(move_key), "Moves a key to another database")
@@ -66,7 +66,7 @@ const RELOCATE_LEVEL: u32 = 4;
 /// A value as DUMP returns it, and when its key expires. That time is Unix time, because each shard
 /// has its own replicated clock.
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Copied {
+struct DumpedValue {
     payload: Bytes,
     deadline: Option<UnixMillis>,
 }
@@ -90,7 +90,7 @@ impl Database {
 }
 
 /// How COPY runs: here if it has the option DB, and otherwise as a plain command of `keys`.
-fn copies(arguments: &Arguments) -> Run {
+fn choose_copy_run(arguments: &Arguments) -> Run {
     if let Ok((_, Some(_))) = copy_options(arguments) {
         Run::Node(copy_to)
     } else {
@@ -115,7 +115,7 @@ fn copy_to<'a>(
             return Ok(is_done.into());
         }
         let mut steps = CrossDatabaseCommand::of(client);
-        let Some(found) = steps.take_copy(from).await? else { return Ok(Reply::Integer(0)) };
+        let Some(found) = steps.read_copy(from).await? else { return Ok(Reply::Integer(0)) };
         Ok(steps.write_copy(&target, to, found, replaces).await?.into())
     }
     .boxed()
@@ -138,7 +138,7 @@ fn move_key<'a>(
         }
         let mut steps = CrossDatabaseCommand::of(client);
         for _ in 0..MOST_ATTEMPTS {
-            let Some(found) = steps.take_copy(key).await? else { return Ok(Reply::Integer(0)) };
+            let Some(found) = steps.read_copy(key).await? else { return Ok(Reply::Integer(0)) };
             if !steps.write_copy(&target, key, found.clone(), false).await? {
                 return Ok(Reply::Integer(0));
             }
@@ -204,15 +204,15 @@ async fn relocate(
 }
 
 /// Reads a key's value and expiry time; `None` if the key is missing.
-fn copied(
+fn read_dumped_value(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
     date_ahead_ms: i64,
-) -> Result<Option<Copied>, Reply> {
+) -> Result<Option<DumpedValue>, Reply> {
     let Some(found) = txn.get(key)? else { return Ok(None) };
     let deadline = found.deadline.map(|at| date_of(at, date_ahead_ms));
-    let payload = encode(&whole(txn, key, found, date_ahead_ms)?)?;
-    Ok(Some(Copied { payload, deadline }))
+    let payload = encode(&read_whole_value(txn, key, found, date_ahead_ms)?)?;
+    Ok(Some(DumpedValue { payload, deadline }))
 }
 
 /// A transaction on one key in one of the two databases. That database may be on another shard, so
@@ -222,7 +222,7 @@ pub(crate) struct CrossDatabaseStep {
     action: Action,
     key: Bytes,
     /// The value that is written or deleted.
-    value: Copied,
+    value: DumpedValue,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -233,7 +233,7 @@ enum Action {
     DeleteIfSame,
 }
 
-impl Copied {
+impl DumpedValue {
     fn words(self) -> [Bytes; 2] {
         [self.payload, self.deadline.map(|at| at.0.to_string().into()).unwrap_or_default()]
     }
@@ -254,7 +254,7 @@ impl CrossDatabaseStep {
         let [action, key, value @ ..] = words else { return None };
         let all = [Action::Read, Action::WriteIfAbsent, Action::Write, Action::DeleteIfSame];
         let action = all.into_iter().find(|one| action[..] == [*one as u8])?;
-        Some(Self { action, key: key.clone(), value: Copied::of_words(value)? })
+        Some(Self { action, key: key.clone(), value: DumpedValue::of_words(value)? })
     }
 
     /// The step as a transaction in the client's database. Its reply has the words of the value
@@ -278,10 +278,12 @@ impl CrossDatabaseStep {
         let Self { action, key, value } = self;
         match action {
             Action::Read => {
-                let found = copied(txn, key, date_ahead_ms)?;
-                return Ok(found.into_iter().flat_map(Copied::words).collect());
+                let found = read_dumped_value(txn, key, date_ahead_ms)?;
+                return Ok(found.into_iter().flat_map(DumpedValue::words).collect());
             }
-            Action::DeleteIfSame if copied(txn, key, date_ahead_ms)?.as_ref() != Some(value) => {
+            Action::DeleteIfSame
+                if read_dumped_value(txn, key, date_ahead_ms)?.as_ref() != Some(value) =>
+            {
                 return Ok(Vec::new());
             }
             Action::DeleteIfSame => write(txn, delete(key))?,
@@ -370,11 +372,14 @@ impl<'a> CrossDatabaseCommand<'a> {
         )?
     }
 
-    async fn take_copy(&mut self, key: &Bytes) -> Result<Option<Copied>, Reply> {
+    async fn read_copy(&mut self, key: &Bytes) -> Result<Option<DumpedValue>, Reply> {
         let here = Database::selected_by(self.client);
-        let step =
-            CrossDatabaseStep { action: Action::Read, key: key.clone(), value: Copied::default() };
-        Ok(Copied::of_words(&self.step_in(&here, step).await?))
+        let step = CrossDatabaseStep {
+            action: Action::Read,
+            key: key.clone(),
+            value: DumpedValue::default(),
+        };
+        Ok(DumpedValue::of_words(&self.step_in(&here, step).await?))
     }
 
     /// Writes a copy. Returns `false` if the key exists and stays.
@@ -382,7 +387,7 @@ impl<'a> CrossDatabaseCommand<'a> {
         &mut self,
         target: &Database,
         key: &Bytes,
-        value: Copied,
+        value: DumpedValue,
         replaces: bool,
     ) -> Result<bool, Reply> {
         let action = if replaces { Action::Write } else { Action::WriteIfAbsent };
@@ -397,7 +402,7 @@ impl<'a> CrossDatabaseCommand<'a> {
         &mut self,
         database: &Database,
         key: &Bytes,
-        value: Copied,
+        value: DumpedValue,
     ) -> Result<bool, Reply> {
         let step = CrossDatabaseStep { action: Action::DeleteIfSame, key: key.clone(), value };
         Ok(!self.step_in(database, step).await?.is_empty())

@@ -54,7 +54,7 @@ fn dump(arguments: &Arguments) -> Result<Plan, Reply> {
     validate_key(&key)?;
     Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let Some(found) = txn.get(&key)? else { return Ok(Reply::Null) };
-        let value = whole(txn, &key, found, caller.date_ahead_ms)?;
+        let value = read_whole_value(txn, &key, found, caller.date_ahead_ms)?;
         Ok(Reply::Bulk(encode(&value)?))
     })))
 }
@@ -67,7 +67,7 @@ pub(super) fn encode(value: &Value) -> Result<Bytes, Reply> {
 }
 
 /// Reads the whole value of `key`, whose record is `found`, with all its elements.
-pub(super) fn whole(
+pub(super) fn read_whole_value(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
     found: Versioned,

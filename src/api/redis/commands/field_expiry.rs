@@ -201,7 +201,7 @@ fn only_fields(arguments: &Arguments) -> Result<&[Bytes], Reply> {
 ///
 /// `option` gets each option's name and the arguments after it. It returns how many arguments it
 /// has consumed, or `None` for an unknown option.
-fn options<'a>(
+fn parse_options<'a>(
     rest: &'a [Bytes],
     width: usize,
     no_count: &'static str,
@@ -255,7 +255,7 @@ fn hpexpireat(arguments: &Arguments) -> Result<Plan, Reply> {
 fn expire(arguments: &Arguments, time: Time) -> Result<Plan, Reply> {
     const NO_COUNT: &str = "ERR Parameter `numFields` should be greater than 0";
     let mut conditions = Vec::new();
-    let fields = options(&arguments[3..], 1, NO_COUNT, |name, _| {
+    let fields = parse_options(&arguments[3..], 1, NO_COUNT, |name, _| {
         conditions.push(match name {
             b"nx" => TouchCondition::IfLasting,
             b"xx" => TouchCondition::IfExpiring,
@@ -318,24 +318,24 @@ fn hpersist(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn httl(arguments: &Arguments) -> Result<Plan, Reply> {
-    times(arguments, |at, now| (at - now + 999) / 1000)
+    plan_expiry_read(arguments, |at, now| (at - now + 999) / 1000)
 }
 
 fn hpttl(arguments: &Arguments) -> Result<Plan, Reply> {
-    times(arguments, |at, now| at - now)
+    plan_expiry_read(arguments, |at, now| at - now)
 }
 
 fn hexpiretime(arguments: &Arguments) -> Result<Plan, Reply> {
-    times(arguments, |at, _| (at + 999) / 1000)
+    plan_expiry_read(arguments, |at, _| (at + 999) / 1000)
 }
 
 fn hpexpiretime(arguments: &Arguments) -> Result<Plan, Reply> {
-    times(arguments, |at, _| at)
+    plan_expiry_read(arguments, |at, _| at)
 }
 
 /// Plans HTTL and its variants. `shown` makes a field's reply from its expiry time and the present
 /// time, both in milliseconds.
-fn times(arguments: &Arguments, shown: fn(i64, i64) -> i64) -> Result<Plan, Reply> {
+fn plan_expiry_read(arguments: &Arguments, shown: fn(i64, i64) -> i64) -> Result<Plan, Reply> {
     let (key, fields) = (arguments[1].clone(), only_fields(arguments)?.to_vec());
     validate_key(&key)?;
     let query = CollectionQuery { value_type: HASH, wanted: Wanted::Deadlines(fields) };
@@ -358,9 +358,9 @@ enum Change {
     Keep,
 }
 
-/// Parses a TTL option into `chosen`, as a callback of `options`: EX, PX, EXAT, PXAT, or `word`
-/// (PERSIST or KEEPTTL), which takes no time and stands for `meaning`.
-fn change(
+/// Parses a TTL option into `chosen`, as a callback of `parse_options`: EX, PX, EXAT, PXAT, or
+/// `word` (PERSIST or KEEPTTL), which takes no time and stands for `meaning`.
+fn parse_ttl_option(
     name: &[u8],
     rest: &[Bytes],
     command: &str,
@@ -395,8 +395,8 @@ const NO_COUNT: &str = "ERR invalid number of fields";
 
 fn hgetex(arguments: &Arguments) -> Result<Plan, Reply> {
     let mut chosen = None;
-    let fields = options(&arguments[2..], 1, NO_COUNT, |name, rest| {
-        change(name, rest, "hgetex", "persist", Change::Persist, &mut chosen)
+    let fields = parse_options(&arguments[2..], 1, NO_COUNT, |name, rest| {
+        parse_ttl_option(name, rest, "hgetex", "persist", Change::Persist, &mut chosen)
     })?;
     let (key, fields) = (arguments[1].clone(), fields.to_vec());
     validate_key(&key)?;
@@ -418,7 +418,7 @@ fn hgetex(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn hsetex(arguments: &Arguments) -> Result<Plan, Reply> {
     let (mut chosen, mut must_exist) = (None, None);
-    let fields = options(&arguments[2..], 2, NO_COUNT, |name, rest| match name {
+    let fields = parse_options(&arguments[2..], 2, NO_COUNT, |name, rest| match name {
         b"fxx" | b"fnx" if must_exist.is_some() => {
             Err(Reply::error("ERR Only one of FXX or FNX arguments can be specified"))
         }
@@ -426,7 +426,7 @@ fn hsetex(arguments: &Arguments) -> Result<Plan, Reply> {
             must_exist = Some(name == b"fxx");
             Ok(Some(0))
         }
-        name => change(name, rest, "hsetex", "keepttl", Change::Keep, &mut chosen),
+        name => parse_ttl_option(name, rest, "hsetex", "keepttl", Change::Keep, &mut chosen),
     })?;
     let names: Vec<_> = fields.iter().step_by(2).cloned().collect();
     let fields: Vec<_> =

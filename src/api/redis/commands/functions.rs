@@ -105,7 +105,7 @@ async fn compile(client: &Client, code: &[u8]) -> Result<Arc<Library>, Reply> {
     client.node.scripts.accept(code)?;
     let owner = (!client.node.access.allows_all(client.role())).then(|| client.role_name());
     let mut library = Library::new(library::name_in(code)?, owner, Bytes::copy_from_slice(code));
-    library.functions = registered(client, &library).await?;
+    library.functions = registered_functions(client, &library).await?;
     if library.functions.is_empty() {
         return Err(Reply::error("ERR No functions registered"));
     }
@@ -114,7 +114,7 @@ async fn compile(client: &Client, code: &[u8]) -> Result<Arc<Library>, Reply> {
 
 /// Runs the library's code, and returns the functions that it registers. The script replies with
 /// the name, the description and the flags of each.
-async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>, Reply> {
+async fn registered_functions(client: &Client, library: &Library) -> Result<Vec<Function>, Reply> {
     let arguments = vec![Bytes::new()];
     let text = library.script();
     let plan =

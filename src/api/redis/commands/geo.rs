@@ -117,19 +117,19 @@ fn degrees(text: &Bytes) -> Result<f64, Reply> {
     scores::score(text).map(Score::value)
 }
 
-fn place(longitude: &Bytes, latitude: &Bytes) -> Result<Point, Reply> {
+fn point(longitude: &Bytes, latitude: &Bytes) -> Result<Point, Reply> {
     let (longitude, latitude) = (degrees(longitude)?, degrees(latitude)?);
     Point::new(longitude, latitude).ok_or_else(|| {
         Reply::Error(format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}"))
     })
 }
 
-fn score_of(place: Point) -> Score {
+fn score_of(point: Point) -> Score {
     // A geohash has 52 bits, which an `f64` holds exactly.
-    Score::new(place.number() as f64).unwrap_or_default()
+    Score::new(point.number() as f64).unwrap_or_default()
 }
 
-fn place_of(score: Score) -> Point {
+fn point_of(score: Score) -> Point {
     Point::of(score.value() as u64)
 }
 
@@ -155,8 +155,8 @@ fn shown_degrees(degrees: f64) -> Reply {
     Reply::Double(text.trim_end_matches('0').trim_end_matches('.').to_owned())
 }
 
-fn shown_place(place: Point) -> Reply {
-    Reply::Array(vec![shown_degrees(place.longitude), shown_degrees(place.latitude)])
+fn shown_point(point: Point) -> Reply {
+    Reply::Array(vec![shown_degrees(point.longitude), shown_degrees(point.latitude)])
 }
 
 fn geoadd(arguments: &Arguments) -> Result<Plan, Reply> {
@@ -175,7 +175,7 @@ fn geoadd(arguments: &Arguments) -> Result<Plan, Reply> {
         return Err(Reply::error(SYNTAX));
     }
     let members =
-        rest.chunks_exact(3).map(|one| Ok((one[2].clone(), score_of(place(&one[0], &one[1])?))));
+        rest.chunks_exact(3).map(|one| Ok((one[2].clone(), score_of(point(&one[0], &one[1])?))));
     super::sorted_sets::add(
         &arguments[1],
         members.collect::<Result<_, Reply>>()?,
@@ -191,25 +191,25 @@ fn read(
     reply: impl FnOnce(Vec<Option<Point>>) -> Reply + Send + 'static,
 ) -> Result<Plan, Reply> {
     let wanted = Wanted::Scores(members.to_vec());
-    Plan::look(&arguments[1], SORTED_SET, wanted, |result| reply(places(result)))
+    Plan::look(&arguments[1], SORTED_SET, wanted, |result| reply(points(result)))
 }
 
-fn places(result: CollectionResult) -> Vec<Option<Point>> {
+fn points(result: CollectionResult) -> Vec<Option<Point>> {
     let scores = result.numbers.into_iter();
-    scores.map(|score| score.and_then(Score::from_sortable).map(place_of)).collect()
+    scores.map(|score| score.and_then(Score::from_sortable).map(point_of)).collect()
 }
 
 fn geopos(arguments: &Arguments) -> Result<Plan, Reply> {
-    read(arguments, &arguments[2..], |places| {
-        let shown = |place: Option<Point>| place.map_or(Reply::NullArray, shown_place);
-        Reply::Array(places.into_iter().map(shown).collect())
+    read(arguments, &arguments[2..], |points| {
+        let shown = |point: Option<Point>| point.map_or(Reply::NullArray, shown_point);
+        Reply::Array(points.into_iter().map(shown).collect())
     })
 }
 
 fn geohash(arguments: &Arguments) -> Result<Plan, Reply> {
-    read(arguments, &arguments[2..], |places| {
-        let shown = |place: Option<Point>| Reply::value(place.map(|place| place.text().into()));
-        Reply::Array(places.into_iter().map(shown).collect())
+    read(arguments, &arguments[2..], |points| {
+        let shown = |point: Option<Point>| Reply::value(point.map(|point| point.text().into()));
+        Reply::Array(points.into_iter().map(shown).collect())
     })
 }
 
@@ -219,21 +219,21 @@ fn geodist(arguments: &Arguments) -> Result<Plan, Reply> {
         [name] => unit(name)?,
         _ => return Err(Reply::error(SYNTAX)),
     };
-    read(arguments, &arguments[2..4], move |places| match places[..] {
+    read(arguments, &arguments[2..4], move |points| match points[..] {
         [Some(one), Some(other)] => shown(one.distance(other), unit),
         _ => Reply::Null,
     })
 }
 
 /// The center of a search.
-enum From {
+enum Center {
     Point(Point),
     Member(Bytes),
 }
 
 /// A parsed GEOSEARCH or GEORADIUS, or one of their variants.
 struct Search {
-    from: From,
+    from: Center,
     shape: Shape,
     /// The metres of the unit in the reply.
     unit: f64,
@@ -242,15 +242,15 @@ struct Search {
     /// COUNT, and whether ANY is set, which ends the search once it has that many members.
     count: Option<(usize, bool)>,
     /// WITHCOORD.
-    has_placement: bool,
+    with_coord: bool,
     /// WITHDIST.
-    has_distance: bool,
+    with_dist: bool,
     /// WITHHASH.
-    has_number: bool,
+    with_hash: bool,
     /// The destination key of STORE or STOREDIST in GEORADIUS.
     to: Option<Bytes>,
     /// STOREDIST: the stored scores are distances, and not geohashes.
-    keeps_distance: bool,
+    stores_distance: bool,
 }
 
 /// Which options a command has.
@@ -264,7 +264,7 @@ enum Form {
 
 /// The center and the shape of a search, which older commands have before their options.
 struct SearchArea {
-    from: From,
+    from: Center,
     shape: Shape,
     /// Metres per unit of distance.
     unit: f64,
@@ -286,20 +286,20 @@ impl Search {
             None => (None, None),
         };
         let (mut nearest_first, mut count, mut is_any) = (None, None, false);
-        let [mut has_placement, mut has_distance, mut has_number, mut keeps_distance] = [false; 4];
+        let [mut with_coord, mut with_dist, mut with_hash, mut stores_distance] = [false; 4];
         let mut to = None;
         while let [name, after @ ..] = rest {
             rest = match (&name.to_ascii_lowercase()[..], after) {
                 (b"withdist", after) => {
-                    has_distance = true;
+                    with_dist = true;
                     after
                 }
                 (b"withhash", after) => {
-                    has_number = true;
+                    with_hash = true;
                     after
                 }
                 (b"withcoord", after) => {
-                    has_placement = true;
+                    with_coord = true;
                     after
                 }
                 (b"any", after) => {
@@ -320,25 +320,25 @@ impl Search {
                     after
                 }
                 (b"store", [key, after @ ..]) if form == Form::Radius => {
-                    (to, keeps_distance) = (Some(key.clone()), false);
+                    (to, stores_distance) = (Some(key.clone()), false);
                     after
                 }
                 (b"storedist", [key, after @ ..]) if form == Form::Radius => {
-                    (to, keeps_distance) = (Some(key.clone()), true);
+                    (to, stores_distance) = (Some(key.clone()), true);
                     after
                 }
                 (b"storedist", after) if form == Form::SearchStore => {
-                    keeps_distance = true;
+                    stores_distance = true;
                     after
                 }
                 (b"frommember", [member, after @ ..]) if is_search && from.is_none() => {
-                    from = Some(From::Member(member.clone()));
+                    from = Some(Center::Member(member.clone()));
                     after
                 }
                 (b"fromlonlat", [longitude, latitude, after @ ..])
                     if is_search && from.is_none() =>
                 {
-                    from = Some(From::Point(place(longitude, latitude)?));
+                    from = Some(Center::Point(point(longitude, latitude)?));
                     after
                 }
                 (b"byradius", [radius, name, after @ ..]) if is_search && shape.is_none() => {
@@ -368,7 +368,7 @@ impl Search {
             return Err(Reply::error("ERR the ANY argument requires COUNT argument"));
         }
         let stores = to.is_some() || form == Form::SearchStore;
-        if stores && (has_placement || has_distance || has_number) {
+        if stores && (with_coord || with_dist || with_hash) {
             let name = if form == Form::SearchStore {
                 "GEOSEARCHSTORE"
             } else {
@@ -386,11 +386,11 @@ impl Search {
             // COUNT without ANY implies ASC, so that the nearest members remain.
             nearest_first: nearest_first.or_else(|| (count.is_some() && !is_any).then_some(true)),
             count: count.map(|count| (count, is_any)),
-            has_placement,
-            has_distance,
-            has_number,
+            with_coord,
+            with_dist,
+            with_hash,
             to,
-            keeps_distance,
+            stores_distance,
         })
     }
 
@@ -401,11 +401,11 @@ impl Search {
         key: &Bytes,
     ) -> Result<Vec<(Bytes, f64, Score)>, Reply> {
         let look = |wanted| CollectionQuery { value_type: SORTED_SET, wanted };
-        let middle = match &self.from {
-            From::Point(middle) => *middle,
-            From::Member(member) => {
+        let center = match &self.from {
+            Center::Point(center) => *center,
+            Center::Member(member) => {
                 let wanted = Wanted::Scores(vec![member.clone()]);
-                let found = places(txn.query(key, &look(wanted))?);
+                let found = points(txn.query(key, &look(wanted))?);
                 // A missing key has nothing near it.
                 if txn.get(key)?.is_none() {
                     return Ok(Vec::new());
@@ -417,7 +417,7 @@ impl Search {
         let mut found = Vec::new();
         let enough =
             self.count.filter(|(_, is_any)| *is_any).map_or(usize::MAX, |(count, _)| count);
-        for range in self.shape.ranges(middle) {
+        for range in self.shape.ranges(center) {
             let bound = |number: u64| Score::new(number as f64).unwrap_or_default();
             let (low, high) =
                 (Bound::Included(bound(range.start)), Bound::Excluded(bound(range.end)));
@@ -432,7 +432,7 @@ impl Search {
                 let page = txn.query(key, &look(wanted))?.elements;
                 let (is_last, missing) = (page.len() < PAGE.get(), enough - found.len());
                 let inside = page.into_iter().filter_map(|(member, score)| {
-                    Some((member, self.shape.distance(middle, place_of(score))?, score))
+                    Some((member, self.shape.distance(center, point_of(score))?, score))
                 });
                 found.extend(inside.take(missing));
                 if is_last || planted::has(Bug::FirstPageOnly) {
@@ -453,9 +453,9 @@ impl Search {
 
     fn shown(&self, member: Bytes, distance: f64, score: Score) -> Reply {
         let mut parts = vec![Reply::Bulk(member)];
-        parts.extend(self.has_distance.then(|| shown(distance, self.unit)));
-        parts.extend(self.has_number.then(|| Reply::Integer(score.value() as i64)));
-        parts.extend(self.has_placement.then(|| shown_place(place_of(score))));
+        parts.extend(self.with_dist.then(|| shown(distance, self.unit)));
+        parts.extend(self.with_hash.then(|| Reply::Integer(score.value() as i64)));
+        parts.extend(self.with_coord.then(|| shown_point(point_of(score))));
         if parts.len() == 1 { parts.remove(0) } else { Reply::Array(parts) }
     }
 
@@ -470,7 +470,7 @@ impl Search {
                     .map(|(member, distance, score)| Ok(self.shown(member, distance, score)));
                 return budget::collect(shown).map(Reply::Array);
             };
-            let kept = |distance: f64, score| match self.keeps_distance {
+            let kept = |distance: f64, score| match self.stores_distance {
                 true => Score::new(distance / self.unit).unwrap_or_default(),
                 false => score,
             };
@@ -500,8 +500,8 @@ fn geosearchstore(arguments: &Arguments) -> Result<Plan, Reply> {
     search.plan(&arguments[2], Some(&arguments[1]))
 }
 
-fn around_place(arguments: &Arguments, form: Form) -> Result<Plan, Reply> {
-    let from = From::Point(place(&arguments[2], &arguments[3])?);
+fn around_point(arguments: &Arguments, form: Form) -> Result<Plan, Reply> {
+    let from = Center::Point(point(&arguments[2], &arguments[3])?);
     let (shape, unit) = circle(&arguments[4], &arguments[5])?;
     Search::parse(arguments, 6, Some(SearchArea { from, shape, unit }), form)?
         .plan(&arguments[1], None)
@@ -509,16 +509,16 @@ fn around_place(arguments: &Arguments, form: Form) -> Result<Plan, Reply> {
 
 fn around_member(arguments: &Arguments, form: Form) -> Result<Plan, Reply> {
     let (shape, unit) = circle(&arguments[3], &arguments[4])?;
-    let known = SearchArea { from: From::Member(arguments[2].clone()), shape, unit };
+    let known = SearchArea { from: Center::Member(arguments[2].clone()), shape, unit };
     Search::parse(arguments, 5, Some(known), form)?.plan(&arguments[1], None)
 }
 
 fn georadius(arguments: &Arguments) -> Result<Plan, Reply> {
-    around_place(arguments, Form::Radius)
+    around_point(arguments, Form::Radius)
 }
 
 fn georadius_ro(arguments: &Arguments) -> Result<Plan, Reply> {
-    around_place(arguments, Form::RadiusRead)
+    around_point(arguments, Form::RadiusRead)
 }
 
 fn georadiusbymember(arguments: &Arguments) -> Result<Plan, Reply> {

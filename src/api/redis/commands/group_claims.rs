@@ -161,7 +161,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
     /// The default of COUNT, as in Redis.
     const COUNT: usize = 100;
     /// As in Redis, the command examines at most this many pending entries for each of COUNT.
-    const LOOKS: usize = 10;
+    const ATTEMPTS_PER_CLAIM: usize = 10;
     let [key, name] = [1, 2].map(|at| arguments[at].clone());
     let mut claim = ClaimOptions::new(&arguments[3], &arguments[4], "XAUTOCLAIM")?;
     let (first, mut count, mut rest) = (bound(&arguments[5], false)?, COUNT, &arguments[6..]);
@@ -188,13 +188,14 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
         group.see(&claim.consumer, now_ms);
         let (mut claimed, mut gone, mut left) = (Vec::new(), Vec::new(), count);
         let entries = first.into_iter().flat_map(|first| pending(&stream, &name, first));
-        let (mut next, mut looks) = (EntryId::default(), count.saturating_mul(LOOKS));
+        let (mut next, mut attempts_left) =
+            (EntryId::default(), count.saturating_mul(ATTEMPTS_PER_CLAIM));
         for entry in entries {
-            if left == 0 || looks == 0 {
+            if left == 0 || attempts_left == 0 {
                 next = entry.id;
                 break;
             }
-            looks -= 1;
+            attempts_left -= 1;
             budget::step(ENTRY_STEPS)?;
             match find(&stream, entry.id) {
                 None => {

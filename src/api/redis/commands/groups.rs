@@ -145,23 +145,23 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
                 id => id_or_last(id)?,
             };
             Box::new(move |txn, _| {
-                let mut found = existing(txn, &key, &group)?;
+                let mut found = require_group(txn, &key, &group)?;
                 found.set_last(from.unwrap_or_else(|| last(&found.stream)));
                 found.write(txn)?;
                 Ok(Reply::OK)
             })
         }
         "destroy" => Box::new(move |txn, _| {
-            let stream = present(txn, &key)?;
-            let places = stream.marks_of(&group);
-            let exists = !places.is_empty();
-            splice(txn, &key, places, Vec::new())?;
+            let stream = require_stream(txn, &key)?;
+            let indexes = stream.marks_of(&group);
+            let exists = !indexes.is_empty();
+            splice(txn, &key, indexes, Vec::new())?;
             Ok(exists.into())
         }),
         "createconsumer" => {
             let consumer = arguments[4].clone();
             Box::new(move |txn, caller| {
-                let mut found = existing(txn, &key, &group)?;
+                let mut found = require_group(txn, &key, &group)?;
                 let is_new = found.see(&consumer, caller.date_ms());
                 found.write(txn)?;
                 Ok(is_new.into())
@@ -170,7 +170,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
         _ => {
             let consumer = arguments[4].clone();
             Box::new(move |txn, _| {
-                let mut found = existing(txn, &key, &group)?;
+                let mut found = require_group(txn, &key, &group)?;
                 // DELCONSUMER also drops the consumer's pending entries, and counts them.
                 let mut count = 0;
                 let stream = found.stream.clone();
@@ -193,7 +193,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 /// The stream at `key`, or XGROUP's error for a missing key.
-fn present(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Collection, Reply> {
+fn require_stream(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Collection, Reply> {
     stream(txn, key)?.ok_or_else(|| {
         Reply::error(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may \
@@ -203,12 +203,12 @@ fn present(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Collection, Reply> {
 }
 
 /// The consumer group, or XGROUP's error for a missing key or group.
-fn existing<'a>(
+fn require_group<'a>(
     txn: &mut CheckedTxn<'_>,
     key: &'a Bytes,
     group: &'a Bytes,
 ) -> Result<ConsumerGroup<'a>, Reply> {
-    present(txn, key)?;
+    require_stream(txn, key)?;
     ConsumerGroup::find(txn, key, group)?.ok_or_else(|| no_group(key, group))
 }
 
@@ -227,7 +227,7 @@ fn create(
         let edit = Edit::Push { end: End::Last, elements, creates };
         write(txn, Operation::Edit { key: key.clone(), value_type: STREAM, edit })?;
     }
-    let stream = present(txn, key)?;
+    let stream = require_stream(txn, key)?;
     if last_of(&stream, group).is_some() {
         return Err(Reply::error("BUSYGROUP Consumer Group name already exists"));
     }
@@ -283,10 +283,10 @@ fn xpending(arguments: &Arguments) -> Result<Plan, Reply> {
             (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
         let Some(first) = first else { return Ok(Reply::Array(Vec::new())) };
         let mut found = Vec::new();
-        let places = stream.pending_of(&name, first);
-        let places =
-            places.start..end.map_or(places.end, |end| stream.pending_of(&name, end).start);
-        search(&stream, places, consumer.as_deref(), |entry| {
+        let indexes = stream.pending_of(&name, first);
+        let indexes =
+            indexes.start..end.map_or(indexes.end, |end| stream.pending_of(&name, end).start);
+        search(&stream, indexes, consumer.as_deref(), |entry| {
             if found.len() < count && idle(&entry, now_ms) >= idle_ms {
                 budget::step(ENTRY_STEPS)?;
                 found.push(Reply::Array(vec![
@@ -304,10 +304,10 @@ fn xpending(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// How many entries are pending, the first and the last of them, and how many each consumer has.
 fn summary(stream: &Collection, group: &[u8]) -> Result<Reply, Reply> {
-    let places = stream.pending_of(group, EntryId::MIN);
+    let indexes = stream.pending_of(group, EntryId::MIN);
     let id = |at: usize| match stream
         .at(at)
-        .filter(|_| places.contains(&at))
+        .filter(|_| indexes.contains(&at))
         .and_then(StreamMetadata::of)
     {
         Some(StreamMetadata::Pending { entry, .. }) => Reply::bulk(entry.id.to_string()),
@@ -317,12 +317,12 @@ fn summary(stream: &Collection, group: &[u8]) -> Result<Reply, Reply> {
     let consumer = |(name, count): (&[u8], u64)| {
         Reply::Array(vec![Reply::bulk(name), Reply::bulk(count.to_string())])
     };
-    let consumers = match places.is_empty() {
+    let consumers = match indexes.is_empty() {
         true => Reply::NullArray,
         false => Reply::Array(consumers.into_iter().map(consumer).collect()),
     };
-    let last = places.end.saturating_sub(1);
-    Ok(Reply::Array(vec![places.len().into(), id(places.start), id(last), consumers]))
+    let last = indexes.end.saturating_sub(1);
+    Ok(Reply::Array(vec![indexes.len().into(), id(indexes.start), id(last), consumers]))
 }
 
 pub(crate) fn xreadgroup(arguments: &Arguments) -> Result<Wait, Reply> {

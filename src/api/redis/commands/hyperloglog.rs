@@ -56,14 +56,14 @@ const MAX_SPARSE_BYTES: usize = 3000;
 /// The highest register that the sparse encoding can hold.
 const MAX_SPARSE_VALUE: u8 = 32;
 
-const NOT_A_COUNTER: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
+const NOT_A_HYPERLOGLOG: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 const DAMAGED: &str = "INVALIDOBJ Corrupted HLL object detected";
 
 /// The decoded registers of a HyperLogLog, one in each byte.
 type Registers = [u8; REGISTERS];
 
 /// The index of an element's register, and the value to which the element raises it.
-fn place(element: &[u8]) -> (usize, u8) {
+fn register_and_value(element: &[u8]) -> (usize, u8) {
     let hash = murmur(element);
     let rest = hash >> INDEX_BITS | 1 << VALUE_BITS;
     (hash as usize % REGISTERS, rest.trailing_zeros() as u8 + 1)
@@ -112,7 +112,7 @@ fn is_dense(value: &[u8]) -> bool {
 /// Reads the registers of a value.
 fn decode(value: &[u8]) -> Result<Box<Registers>, Reply> {
     let head = value.get(..HEAD_BYTES).filter(|head| head.starts_with(MAGIC));
-    let encoding = head.ok_or_else(|| Reply::error(NOT_A_COUNTER))?[MAGIC.len()];
+    let encoding = head.ok_or_else(|| Reply::error(NOT_A_HYPERLOGLOG))?[MAGIC.len()];
     let mut registers = Box::new([0; REGISTERS]);
     let body = &value[HEAD_BYTES..];
     match encoding {
@@ -125,7 +125,7 @@ fn decode(value: &[u8]) -> Result<Box<Registers>, Reply> {
             }
         }
         SPARSE => decode_sparse(body, &mut registers).ok_or_else(|| Reply::error(DAMAGED))?,
-        _ => return Err(Reply::error(NOT_A_COUNTER)),
+        _ => return Err(Reply::error(NOT_A_HYPERLOGLOG)),
     }
     Ok(registers)
 }
@@ -262,7 +262,7 @@ fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
         // A dense value is changed without decoding all registers.
         if let Some(old) = old.as_ref().filter(|old| is_dense(old)) {
             let mut value = old.to_vec();
-            let raised = elements.iter().map(|element| place(element));
+            let raised = elements.iter().map(|element| register_and_value(element));
             let raised = raised.filter(|(at, least)| raise(&mut value, *at, *least)).count();
             if raised > 0 {
                 value[HEAD_BYTES - 1] |= OUTDATED;
@@ -276,19 +276,19 @@ fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
         };
         budget::step(REGISTERS / 64 + elements.len())?;
         let mut has_changed = old.is_none();
-        for (at, value) in elements.iter().map(|element| place(element)) {
+        for (at, value) in elements.iter().map(|element| register_and_value(element)) {
             has_changed |= registers[at] < value;
             registers[at] = registers[at].max(value);
         }
         if has_changed {
-            keep(txn, &key, old.as_ref(), &registers)?;
+            write_registers(txn, &key, old.as_ref(), &registers)?;
         }
         Ok(has_changed.into())
     })
 }
 
 /// Writes the registers. If a large value keeps its length, only its changed bytes enter the log.
-fn keep(
+fn write_registers(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
     old: Option<&Bytes>,
@@ -328,7 +328,7 @@ fn pfmerge(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::optimistic([&arguments[1]], move |txn| {
         let all = union(txn, &keys)?;
         let old = string(txn.get(&keys[0])?)?;
-        keep(txn, &keys[0], old.as_ref(), &all)?;
+        write_registers(txn, &keys[0], old.as_ref(), &all)?;
         Ok(Reply::OK)
     })
 }
@@ -342,7 +342,7 @@ mod tests {
         let mut registers = Box::new([0; REGISTERS]);
         let mut lengths = Vec::new();
         for number in 0..100_000_u32 {
-            let (at, value) = place(&number.to_le_bytes());
+            let (at, value) = register_and_value(&number.to_le_bytes());
             registers[at] = registers[at].max(value);
             if number % 997 == 0 || number < 10 {
                 let value = encode(&registers);
@@ -355,7 +355,7 @@ mod tests {
         assert!(lengths[0] < 30 && lengths.last() == Some(&DENSE_BYTES));
         let mut value = encode(&registers);
         for number in 100_000..110_000_u32 {
-            let (at, least) = place(&number.to_le_bytes());
+            let (at, least) = register_and_value(&number.to_le_bytes());
             assert_eq!(raise(&mut value, at, least), registers[at] < least);
             registers[at] = registers[at].max(least);
         }
@@ -372,6 +372,6 @@ mod tests {
         }
         let longer = [&value[..], &[0]].concat();
         assert_eq!(decode(&longer), Err(Reply::error(DAMAGED)));
-        assert_eq!(decode(b"plain text of a string"), Err(Reply::error(NOT_A_COUNTER)));
+        assert_eq!(decode(b"plain text of a string"), Err(Reply::error(NOT_A_HYPERLOGLOG)));
     }
 }

@@ -36,9 +36,9 @@ const PAIRS_OF_STEP: usize = 64;
 #[derive(Clone, Copy, Default)]
 struct Options {
     only_length: bool,
-    has_places: bool,
+    has_indexes: bool,
     has_lengths: bool,
-    least: usize,
+    min_match_length: usize,
 }
 
 /// A run of equal bytes: its start in the first string, its start in the second, and its length.
@@ -50,16 +50,16 @@ fn lcs(arguments: &Arguments) -> Result<Plan, Reply> {
     while let Some(option) = rest.next() {
         match (&option.to_ascii_lowercase()[..], rest.as_slice()) {
             (b"len", _) => options.only_length = true,
-            (b"idx", _) => options.has_places = true,
+            (b"idx", _) => options.has_indexes = true,
             (b"withmatchlen", _) => options.has_lengths = true,
-            (b"minmatchlen", [least, ..]) => {
-                options.least = usize::try_from(integer(least)?).unwrap_or(0);
+            (b"minmatchlen", [min_match_length, ..]) => {
+                options.min_match_length = usize::try_from(integer(min_match_length)?).unwrap_or(0);
                 rest.next();
             }
             _ => return Err(Reply::error(SYNTAX)),
         }
     }
-    if options.only_length && options.has_places {
+    if options.only_length && options.has_indexes {
         return Err(Reply::error(
             "ERR If you want both the length and indexes, please just use IDX.",
         ));
@@ -93,12 +93,12 @@ fn reply(one: &[u8], other: &[u8], options: Options) -> Reply {
     if options.only_length {
         return common.len().into();
     }
-    if !options.has_places {
+    if !options.has_indexes {
         return Reply::bulk(common);
     }
     let span =
         |first: usize, length: usize| Reply::Array(vec![first.into(), (first + length - 1).into()]);
-    let wanted = matches.into_iter().filter(|(.., length)| *length >= options.least);
+    let wanted = matches.into_iter().filter(|(.., length)| *length >= options.min_match_length);
     let shown = wanted.map(|(a, b, length)| {
         let mut parts = vec![span(a, length), span(b, length)];
         parts.extend(options.has_lengths.then(|| length.into()));

@@ -300,17 +300,19 @@ fn brpop(arguments: &Arguments) -> Result<Wait, Reply> {
 fn blmove(arguments: &Arguments) -> Result<Wait, Reply> {
     let take = moving(&arguments[2], end(&arguments[3])?, end(&arguments[4])?);
     let timeout = timeout(&arguments[5])?;
-    Ok(Wait::new(&arguments[1..2], LIST, take, timeout, |_, result| single(result))?.of_one())
+    Ok(Wait::new(&arguments[1..2], LIST, take, timeout, |_, result| single(result))?
+        .with_null_reply())
 }
 
 fn brpoplpush(arguments: &Arguments) -> Result<Wait, Reply> {
     let take = moving(&arguments[2], End::Last, End::First);
     let timeout = timeout(&arguments[3])?;
-    Ok(Wait::new(&arguments[1..2], LIST, take, timeout, |_, result| single(result))?.of_one())
+    Ok(Wait::new(&arguments[1..2], LIST, take, timeout, |_, result| single(result))?
+        .with_null_reply())
 }
 
 fn lmpop(arguments: &Arguments) -> Result<Wait, Reply> {
-    Ok(Wait::pop_several(&arguments[1..], LIST, end, None, array_with_key)?.at_once())
+    Ok(Wait::pop_several(&arguments[1..], LIST, end, None, array_with_key)?.non_blocking())
 }
 
 fn blmpop(arguments: &Arguments) -> Result<Wait, Reply> {

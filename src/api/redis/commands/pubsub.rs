@@ -5,7 +5,7 @@
 //! once. The members tell each other their subscribers
 //! ([`subscriptions`](crate::api::redis::node::messages::subscriptions)). Sharded Pub/Sub has a
 //! namespace of its own, which patterns do not match: inside the cluster, the name of a shard
-//! channel has a prefix. `inside` and `sharded` add that prefix, and `shown` removes it.
+//! channel has a prefix. `internal_name` and `sharded` add that prefix, and `shown` removes it.
 
 use std::collections::HashSet;
 
@@ -17,7 +17,7 @@ use crate::{
     api::redis::{
         node::messages::{
             channels::{Kind, gets_notifications, sharded, shown},
-            invalidations::CHANNEL,
+            invalidations::INVALIDATION_CHANNEL,
         },
         planning::{
             command::{Command, Keys, Run},
@@ -115,12 +115,12 @@ pub(crate) async fn subscribe(
 ) -> Result<Vec<Reply>, Reply> {
     let (kind, are_sharded) = (topics.kind(), topics == Sharded);
     client.subscriber().check(kind, &arguments[1..])?;
-    let names: Vec<_> = arguments[1..].iter().map(|name| topics.inside(name)).collect();
+    let names: Vec<_> = arguments[1..].iter().map(|name| topics.internal_name(name)).collect();
     for name in &names {
         // Only a plain channel needs its permission now. Keyspace notifications and messages for
         // patterns are checked one by one. `__redis__:invalidate`, the channel of client-side
         // caching, names only keys that the client may read.
-        if kind == Kind::Channel && !gets_notifications(name) && name != CHANNEL {
+        if kind == Kind::Channel && !gets_notifications(name) && name != INVALIDATION_CHANNEL {
             client.check_channel(name, Right::Read)?;
         }
     }
@@ -148,7 +148,7 @@ pub(crate) fn unsubscribe(
     let subscriber = client.subscriber();
     let names = match &arguments[1..] {
         [] => subscriber.of_kind(kind, are_sharded),
-        names => names.iter().map(|name| topics.inside(name)).collect(),
+        names => names.iter().map(|name| topics.internal_name(name)).collect(),
     };
     let mut confirmations = Vec::new();
     for name in &names {
@@ -193,8 +193,9 @@ fn inspect(client: &Client, arguments: &Arguments) -> Result<Reply, Reply> {
                     shards[0].nodes[0].id == me && shards[0].partitions.has(partition(channel))
                 });
                 let counts = |member| is_primary && !seen.contains(&member);
-                let inside = if name == "numsub" { channel.clone() } else { sharded(channel) };
-                let count = channels.subscribers(client.role(), &inside, counts);
+                let internal_name =
+                    if name == "numsub" { channel.clone() } else { sharded(channel) };
+                let count = channels.subscribers(client.role(), &internal_name, counts);
                 [Reply::Bulk(channel.clone()), count.into()]
             };
             Ok(Reply::Array(names.iter().flat_map(pair).collect()))

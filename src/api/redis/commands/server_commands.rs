@@ -304,7 +304,7 @@ fn object(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 /// Returns the empty `reply` of a subcommand, if its arguments fit one of these arities.
-fn nothing(arities: &[i8], arguments: &Arguments, reply: Reply) -> Result<Reply, Reply> {
+fn empty_reply(arities: &[i8], arguments: &Arguments, reply: Reply) -> Result<Reply, Reply> {
     let command = String::from_utf8_lossy(&arguments[0]).to_ascii_lowercase();
     let name = format!("{command}|{}", subcommand(arguments));
     let checked = arities.iter().map(|arity| check_arity(&name, *arity, arguments));
@@ -313,8 +313,8 @@ fn nothing(arities: &[i8], arguments: &Arguments, reply: Reply) -> Result<Reply,
 
 fn latency(_: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     match subcommand(arguments).as_str() {
-        "latest" => nothing(&[2], arguments, Reply::Array(Vec::new())),
-        "history" => nothing(&[3], arguments, Reply::Array(Vec::new())),
+        "latest" => empty_reply(&[2], arguments, Reply::Array(Vec::new())),
+        "history" => empty_reply(&[3], arguments, Reply::Array(Vec::new())),
         "histogram" => Ok(Reply::Map(Vec::new())),
         "reset" => Ok(Reply::Integer(0)),
         _ => Err(other_subcommand(help::LATENCY, arguments)),
@@ -323,7 +323,7 @@ fn latency(_: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
 
 fn module(_: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     match subcommand(arguments).as_str() {
-        "list" => nothing(&[2], arguments, Reply::Array(Vec::new())),
+        "list" => empty_reply(&[2], arguments, Reply::Array(Vec::new())),
         _ => Err(other_subcommand(help::MODULE, arguments)),
     }
 }

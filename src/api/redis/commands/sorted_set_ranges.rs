@@ -22,7 +22,7 @@ const SORTED_SET: ValueType = ValueType::SortedSet;
 
 /// What the bounds of a range are: ranks (`Place`), scores (BYSCORE) or members (BYLEX).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum By {
+enum RangeKind {
     Place,
     Score,
     Name,
@@ -35,7 +35,11 @@ pub(crate) fn places(first: &Bytes, last: &Bytes) -> Result<Span, Reply> {
 
 /// Parses the bounds and options of a range. Returns the query, and whether WITHSCORES is given.
 /// The older commands, such as ZREVRANGE, imply `by` and `backwards`, and refuse these options.
-fn parse(arguments: &[Bytes], by: Option<By>, backwards: bool) -> Result<(Wanted, bool), Reply> {
+fn parse(
+    arguments: &[Bytes],
+    by: Option<RangeKind>,
+    backwards: bool,
+) -> Result<(Wanted, bool), Reply> {
     let (mut chosen, mut turned, mut limit, mut has_scores) = (by, backwards, None, false);
     let is_general = by.is_none() && !backwards;
     let mut rest = &arguments[2..];
@@ -47,32 +51,32 @@ fn parse(arguments: &[Bytes], by: Option<By>, backwards: bool) -> Result<(Wanted
                 limit = Some((integer(skip)?, integer(count)?));
                 rest = after;
             }
-            (b"byscore", _) if is_general => chosen = Some(By::Score),
-            (b"bylex", _) if is_general => chosen = Some(By::Name),
+            (b"byscore", _) if is_general => chosen = Some(RangeKind::Score),
+            (b"bylex", _) if is_general => chosen = Some(RangeKind::Name),
             (b"rev", _) if is_general => turned = true,
             _ => return Err(Reply::error(SYNTAX)),
         }
     }
-    let by = chosen.unwrap_or(By::Place);
-    if limit.is_some() && by == By::Place {
+    let by = chosen.unwrap_or(RangeKind::Place);
+    if limit.is_some() && by == RangeKind::Place {
         return Err(Reply::error(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
-    if has_scores && by == By::Name {
+    if has_scores && by == RangeKind::Name {
         return Err(Reply::error(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
     // With REV, the higher score or member comes first. Ranks count from the other end instead.
     let (low, high) = match (turned, by) {
-        (true, By::Score | By::Name) => (&arguments[1], &arguments[0]),
+        (true, RangeKind::Score | RangeKind::Name) => (&arguments[1], &arguments[0]),
         _ => (&arguments[0], &arguments[1]),
     };
     let span = match by {
-        By::Place => places(low, high)?,
-        By::Score => by_score(low, high)?,
-        By::Name => by_name(low, high)?,
+        RangeKind::Place => places(low, high)?,
+        RangeKind::Score => by_score(low, high)?,
+        RangeKind::Name => by_name(low, high)?,
     };
     let (skip, most) = match limit {
         None => (0, u64::MAX),
@@ -83,7 +87,7 @@ fn parse(arguments: &[Bytes], by: Option<By>, backwards: bool) -> Result<(Wanted
     Ok((Wanted::Elements { span, backwards: turned, skip, most }, has_scores))
 }
 
-fn range(arguments: &Arguments, by: Option<By>, backwards: bool) -> Result<Plan, Reply> {
+fn range(arguments: &Arguments, by: Option<RangeKind>, backwards: bool) -> Result<Plan, Reply> {
     let (wanted, has_scores) = parse(&arguments[2..], by, backwards)?;
     Plan::look(&arguments[1], SORTED_SET, wanted, move |picked| {
         members(picked.elements, has_scores)
@@ -95,23 +99,23 @@ pub(crate) fn zrange(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 pub(crate) fn zrevrange(arguments: &Arguments) -> Result<Plan, Reply> {
-    range(arguments, Some(By::Place), true)
+    range(arguments, Some(RangeKind::Place), true)
 }
 
 pub(crate) fn zrangebyscore(arguments: &Arguments) -> Result<Plan, Reply> {
-    range(arguments, Some(By::Score), false)
+    range(arguments, Some(RangeKind::Score), false)
 }
 
 pub(crate) fn zrevrangebyscore(arguments: &Arguments) -> Result<Plan, Reply> {
-    range(arguments, Some(By::Score), true)
+    range(arguments, Some(RangeKind::Score), true)
 }
 
 pub(crate) fn zrangebylex(arguments: &Arguments) -> Result<Plan, Reply> {
-    range(arguments, Some(By::Name), false)
+    range(arguments, Some(RangeKind::Name), false)
 }
 
 pub(crate) fn zrevrangebylex(arguments: &Arguments) -> Result<Plan, Reply> {
-    range(arguments, Some(By::Name), true)
+    range(arguments, Some(RangeKind::Name), true)
 }
 
 pub(crate) fn zrangestore(arguments: &Arguments) -> Result<Plan, Reply> {

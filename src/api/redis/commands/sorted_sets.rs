@@ -296,7 +296,7 @@ fn zincrby(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn increment(key: &Bytes, member: Bytes, by: Score, rule: ScoreRule) -> Result<Plan, Reply> {
     let plan = Plan::edit(key, SORTED_SET, Edit::Increment { member, by, rule }, single_score)?;
-    Ok(plan.renaming(
+    Ok(plan.with_error_text(
         "ERR increment or decrement would overflow",
         "ERR resulting score is not a number (NaN)",
     ))
@@ -466,7 +466,7 @@ fn pairs_with_key(key: &Bytes, result: CollectionResult) -> Reply {
 }
 
 fn zmpop(arguments: &Arguments) -> Result<Wait, Reply> {
-    Ok(Wait::pop_several(&arguments[1..], SORTED_SET, end, None, pairs_with_key)?.at_once())
+    Ok(Wait::pop_several(&arguments[1..], SORTED_SET, end, None, pairs_with_key)?.non_blocking())
 }
 
 fn bzmpop(arguments: &Arguments) -> Result<Wait, Reply> {

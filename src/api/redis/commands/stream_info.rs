@@ -27,10 +27,10 @@ use crate::{
 };
 
 /// The steps of the request's budget that describing one consumer group costs.
-const STEPS: usize = 64;
+const STEPS_PER_GROUP: usize = 64;
 
 /// The form of XINFO.
-enum What {
+enum Subcommand {
     Stream,
     /// STREAM FULL, with its COUNT: the most entries, and the most pending entries in each list.
     Full(usize),
@@ -52,9 +52,9 @@ pub(crate) fn xinfo(arguments: &Arguments) -> Result<Plan, Reply> {
     check_arity(&format!("xinfo|{name}"), arity, arguments)?;
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     let what = match &arguments[3..] {
-        [group] if name == "consumers" => What::Consumers(group.clone()),
-        [] if name == "groups" => What::Groups,
-        [] => What::Stream,
+        [group] if name == "consumers" => Subcommand::Consumers(group.clone()),
+        [] if name == "groups" => Subcommand::Groups,
+        [] => Subcommand::Stream,
         [full, count @ ..] if is(full, "full") => {
             let most = match count {
                 [] => USUAL_COUNT,
@@ -62,7 +62,9 @@ pub(crate) fn xinfo(arguments: &Arguments) -> Result<Plan, Reply> {
                 _ => return Err(Reply::error(SYNTAX)),
             };
             // A COUNT of 0 or less means no limit.
-            What::Full(usize::try_from(most).ok().filter(|most| *most > 0).unwrap_or(usize::MAX))
+            Subcommand::Full(
+                usize::try_from(most).ok().filter(|most| *most > 0).unwrap_or(usize::MAX),
+            )
         }
         _ => return Err(Reply::error(SYNTAX)),
     };
@@ -71,16 +73,16 @@ pub(crate) fn xinfo(arguments: &Arguments) -> Result<Plan, Reply> {
     Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let stream = stream(txn, &key)?.ok_or_else(|| Reply::error("ERR no such key"))?;
         match &what {
-            What::Stream => Ok(short(&stream)),
-            What::Full(most) => full(&stream, *most),
-            What::Groups => {
+            Subcommand::Stream => Ok(stream_summary(&stream)),
+            Subcommand::Full(most) => full(&stream, *most),
+            Subcommand::Groups => {
                 let group = |(name, last)| group(&stream, name, last);
                 Ok(Reply::Array(groups(&stream).map(group).collect()))
             }
-            What::Consumers(group) if last_of(&stream, group).is_none() => {
+            Subcommand::Consumers(group) if last_of(&stream, group).is_none() => {
                 Err(no_group(&key, group))
             }
-            What::Consumers(group) => consumers(&stream, group, caller.date_ms()),
+            Subcommand::Consumers(group) => consumers(&stream, group, caller.date_ms()),
         }
     })))
 }
@@ -94,7 +96,7 @@ fn count(number: u64) -> Reply {
 }
 
 /// What both forms of XINFO STREAM begin with.
-fn about(stream: &Collection) -> [(&'static str, Reply); 7] {
+fn common_fields(stream: &Collection) -> [(&'static str, Reply); 7] {
     let (first, removed) = (stream.first_entry(), Removed::of(stream));
     let id = |id: EntryId| Reply::bulk(id.to_string());
     [
@@ -115,10 +117,10 @@ fn added(stream: &Collection) -> u64 {
 }
 
 /// The reply to XINFO STREAM without FULL.
-fn short(stream: &Collection) -> Reply {
+fn stream_summary(stream: &Collection) -> Reply {
     let first = stream.first_entry();
     let shown = |at: usize| stream.at(at).filter(|_| at >= first).map_or(Reply::Null, entry);
-    map(about(stream).into_iter().chain([
+    map(common_fields(stream).into_iter().chain([
         ("groups", groups(stream).count().into()),
         ("first-entry", shown(first)),
         ("last-entry", shown(stream.len() - 1)),
@@ -131,7 +133,7 @@ fn full(stream: &Collection, most: usize) -> Result<Reply, Reply> {
     let first = stream.first_entry();
     let mut room = MAX_REPLY_BYTES;
     room = room.checked_sub(groups.value_bytes()).ok_or_else(|| Reply::error(TOO_MANY_VALUES))?;
-    Ok(map(about(stream).into_iter().chain([
+    Ok(map(common_fields(stream).into_iter().chain([
         ("entries", entries(stream, (first..stream.len()).take(most), &mut room)?),
         ("groups", groups),
     ])))
@@ -144,7 +146,7 @@ fn groups(stream: &Collection) -> impl Iterator<Item = (&[u8], EntryId)> {
     let mut at = usize::from(matches!(first, Some(StreamMetadata::Last(_))));
     std::iter::from_fn(move || match stream.at(at).and_then(StreamMetadata::of)? {
         StreamMetadata::Group { group, last } => {
-            budget::step(STEPS + group.len() / budget::STEP_BYTES).ok()?;
+            budget::step(STEPS_PER_GROUP + group.len() / budget::STEP_BYTES).ok()?;
             at = stream.marks_of(group).end;
             Some((group, last))
         }
@@ -169,7 +171,10 @@ fn group(stream: &Collection, name: &[u8], last: EntryId) -> Reply {
 }
 
 /// The name of each consumer of a group, and when it was last seen, in Unix milliseconds.
-fn seen<'a>(stream: &'a Collection, group: &[u8]) -> impl Iterator<Item = (&'a [u8], u64)> {
+fn consumers_with_seen_time<'a>(
+    stream: &'a Collection,
+    group: &[u8],
+) -> impl Iterator<Item = (&'a [u8], u64)> {
     let marks = stream.range(stream.consumers_of(group)).filter_map(StreamMetadata::of);
     marks.filter_map(|mark| match mark {
         StreamMetadata::Consumer { name, seen_ms, .. } => Some((name, seen_ms)),
@@ -216,7 +221,7 @@ fn full_group(
         }
     }
     let deliveries = last_deliveries(stream, name);
-    let consumers = seen(stream, name).map(|(name, seen_ms)| {
+    let consumers = consumers_with_seen_time(stream, name).map(|(name, seen_ms)| {
         let (count_of_own, own) = of_consumers.remove(name).unwrap_or_default();
         map([
             ("name", Reply::bulk(name)),
@@ -248,5 +253,5 @@ fn consumers(stream: &Collection, group: &[u8], now_ms: u64) -> Result<Reply, Re
             ("inactive", count(now_ms.saturating_sub(active_ms))),
         ])
     };
-    Ok(Reply::Array(seen(stream, group).map(consumer).collect()))
+    Ok(Reply::Array(consumers_with_seen_time(stream, group).map(consumer).collect()))
 }

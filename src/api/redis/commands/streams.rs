@@ -13,7 +13,7 @@ use crate::{
         planning::{
             command::{Command, Keys, Run},
             plan::Plan,
-            wait::{After, Newer, Wait, milliseconds},
+            wait::{After, StreamRead, Wait, milliseconds},
         },
         protocol::{
             arguments::{Arguments, check_arity, integer},
@@ -439,7 +439,9 @@ fn xread(arguments: &Arguments) -> Result<Wait, Reply> {
         )),
         text => id(text, 0).map(After::Entry),
     });
-    let newer =
-        Newer { after: after.collect::<Result<_, _>>()?, most: reading.most.unwrap_or(usize::MAX) };
+    let newer = StreamRead {
+        after: after.collect::<Result<_, _>>()?,
+        most: reading.most.unwrap_or(usize::MAX),
+    };
     Wait::read(reading.keys, newer, reading.block)
 }

@@ -32,7 +32,7 @@ impl Client {
     /// command that does not run: an error, or `QUEUED` inside MULTI.
     pub(crate) fn admit(&mut self, arguments: &Arguments) -> Result<&'static Command, Reply> {
         let found = self.find(arguments).and_then(|command| {
-            self.note_needs(command.run_for(arguments));
+            self.note_quorum_need(command.run_for(arguments));
             self.check_slots(command, arguments)?;
             self.redirect(command, arguments)?;
             self.reserve_memory(command, arguments)?;
@@ -77,7 +77,7 @@ impl Client {
 
     /// Marks the connection as one that must end if the node loses its quorum, so that the client
     /// tries another node. A client of Redis Cluster does that by itself, unless it subscribes.
-    fn note_needs(&self, run: Run) {
+    fn note_quorum_need(&self, run: Run) {
         let needs_quorum = match run {
             Run::Subscribe(_) => true,
             Run::Data(_) | Run::Waiting(_) | Run::Publish(_) | Run::Script(_) => {

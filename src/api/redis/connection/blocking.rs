@@ -102,7 +102,7 @@ impl Handler<'_> {
             return Ok(error.into());
         }
         if !wait.waits {
-            let found = self.take_in_turn(&wait, None, self.client.own_consistency()).await?;
+            let found = self.poll_with_restarts(&wait, None, self.client.own_consistency()).await?;
             return Ok(match found {
                 Ok(found) => found.unwrap_or_else(|| wait.nothing.into()),
                 Err(error) => error.into(),
@@ -144,7 +144,7 @@ impl Handler<'_> {
                 true => self.client.own_consistency(),
                 false => Consistency::LOCAL,
             };
-            match self.take_in_turn(&wait, Some(&ticket), consistency).await? {
+            match self.poll_with_restarts(&wait, Some(&ticket), consistency).await? {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) => needs_level = false,
                 // The type may be stale, and no log entry has checked it.
@@ -212,7 +212,7 @@ impl Handler<'_> {
 
     /// Polls the keys once, and restarts as a long request if necessary. `None` if nothing is
     /// there.
-    async fn take_in_turn(
+    async fn poll_with_restarts(
         &mut self,
         wait: &Wait,
         ticket: Option<&Ticket>,

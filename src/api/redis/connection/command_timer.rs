@@ -25,7 +25,7 @@ use crate::{
 const MAX_SLOW_OF_GROUP: usize = 2;
 
 /// The capacity that `unanswered` keeps while the client is idle.
-const KEPT_COMMANDS: usize = 32;
+const IDLE_CAPACITY: usize = 32;
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &'static str> + use<> {
     command.subcommands.iter().filter_map(|(usage, _)| usage.split(' ').next())
@@ -178,7 +178,7 @@ impl CommandTimer {
     pub(crate) fn settled(&mut self, client: &Client) {
         self.flush(client);
         self.unanswered.clear();
-        self.unanswered.shrink_to(KEPT_COMMANDS);
+        self.unanswered.shrink_to(IDLE_CAPACITY);
         self.present_failed = None;
         self.skip();
     }

@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// Parses the arguments of a blocking command.
-type Waits = fn(&Arguments) -> Result<Wait, Reply>;
+type WaitParser = fn(&Arguments) -> Result<Wait, Reply>;
 
 impl Handler<'_> {
     /// Admits a command, and queues or runs it.
@@ -133,7 +133,7 @@ impl Handler<'_> {
                     self.timer.flush(&self.client);
                     self.timer.skip();
                 }
-                Box::pin(self.wait_for(wait.of_command(own))).await?;
+                Box::pin(self.wait_for(wait.with_command(own))).await?;
             }
             Err(error) => self.reply(error),
         }
@@ -152,7 +152,7 @@ impl Handler<'_> {
         &mut self,
         arguments: &Arguments,
         command: &'static Command,
-    ) -> Result<Option<Waits>, End> {
+    ) -> Result<Option<WaitParser>, End> {
         self.wait_for_pause(command).await?;
         self.client.note_reads(Some(command), arguments);
         let mut writes = command.may_write();
@@ -199,13 +199,14 @@ impl Handler<'_> {
             Run::Subscribe(topics) => {
                 self.begin().await?;
                 let replies = pubsub::subscribe(&mut self.client, topics, arguments).await;
-                self.confirm(replies.unwrap_or_else(|error| vec![error])).await?;
+                self.write_subscription_replies(replies.unwrap_or_else(|error| vec![error]))
+                    .await?;
                 return Ok(None);
             }
             Run::Unsubscribe(topics) => {
                 self.begin().await?;
                 let replies = pubsub::unsubscribe(&mut self.client, topics, arguments);
-                self.confirm(replies).await?;
+                self.write_subscription_replies(replies).await?;
                 return Ok(None);
             }
             Run::Multi => transactions::multi(&mut self.client),
@@ -221,7 +222,8 @@ impl Handler<'_> {
             Run::Cluster(run) => {
                 self.begin().await?;
                 let reply = run(&mut self.client, arguments);
-                let reply = client_command::everywhere(&self.client, arguments, reply).await;
+                let reply =
+                    client_command::merge_member_replies(&self.client, arguments, reply).await;
                 self.answer(reply.unwrap_or_else(|error| error)).await?;
                 return Ok(None);
             }
@@ -257,10 +259,10 @@ impl Handler<'_> {
     }
 
     /// Writes the replies to a command about subscriptions.
-    async fn confirm(&mut self, replies: Vec<Reply>) -> Result<(), End> {
+    async fn write_subscription_replies(&mut self, replies: Vec<Reply>) -> Result<(), End> {
         for reply in replies {
             self.reply(reply);
-            self.send_many().await?;
+            self.send_if_backlogged().await?;
         }
         Ok(())
     }

@@ -128,7 +128,7 @@ fn large_bytes(arguments: &Arguments) -> usize {
 }
 
 /// Returns at this time; never if there is none.
-async fn passed(time: Option<Instant>) {
+async fn sleep_until_deadline(time: Option<Instant>) {
     match time {
         // Boxed, so that an idle connection does not keep its size.
         Some(time) => Box::pin(sleep_until(time)).await,
@@ -193,7 +193,7 @@ impl Handler<'_> {
                     true => true,
                     false => return Err(End::Left),
                 },
-                () = passed(due) => {
+                () = sleep_until_deadline(due) => {
                     self.dismiss(Reply::Error(format!(
                         "ERR the rest of the command did not arrive within {ARRIVAL_TIMEOUT:?}; \
                          send it again"

@@ -40,7 +40,7 @@ threshold! {
 /// The most commands that wait while the node's memory is short.
 const FEW_COMMANDS: usize = 32;
 /// The capacity that the queues of an empty pipeline keep.
-const KEPT_REQUESTS: usize = 32;
+const IDLE_CAPACITY: usize = 32;
 threshold! {
     /// The most bytes of values that one group of reads returns. A single command always fits.
     const MAX_READ_BYTES = MAX_BATCH_BYTES, at least 1;
@@ -71,11 +71,11 @@ struct UnansweredCommand {
     outcomes: usize,
     answer: Answer,
     /// Set if the command runs solo when the log refuses it for a limit.
-    again: Option<Box<Again>>,
+    solo_fallback: Option<Box<SoloFallback>>,
 }
 
 /// What a command needs to run solo.
-struct Again {
+struct SoloFallback {
     command: RemoteCommand,
     /// Whether the limit on list searches may refuse it. A solo run would only take longer to fail.
     searches: bool,
@@ -160,7 +160,7 @@ impl Pipeline {
             outcomes: requests,
             requests,
             answer,
-            again: None,
+            solo_fallback: None,
         });
     }
 
@@ -181,21 +181,21 @@ impl Pipeline {
             outcomes: requests,
             requests,
             answer,
-            again: None,
+            solo_fallback: None,
         });
     }
 
     /// Lets the last command run solo if the log refuses it because of a limit.
     pub(crate) fn allow_hand_on(&mut self, command: RemoteCommand, searches: bool) {
         if let Some(last) = self.commands.back_mut().filter(|last| last.outcomes == 1) {
-            last.again = Some(Box::new(Again { command, searches }));
+            last.solo_fallback = Some(Box::new(SoloFallback { command, searches }));
         }
     }
 
     /// Takes the first command if it must run solo. The log has applied nothing of it, and no later
     /// command on its keys.
     pub(crate) fn next_handed_on(&mut self, client: &Client) -> Option<RemoteCommand> {
-        let searches = self.commands.front()?.again.as_ref()?.searches;
+        let searches = self.commands.front()?.solo_fallback.as_ref()?.searches;
         let is_limit = match self.outcomes.front()?.outcome {
             Err(Error::Invalid(_)) => !searches,
             // Release 0.5 does not always roll back after this error.
@@ -204,7 +204,7 @@ impl Pipeline {
             }
             _ => false,
         };
-        let command = self.commands.front_mut().filter(|_| is_limit)?.again.take()?.command;
+        let command = self.commands.front_mut().filter(|_| is_limit)?.solo_fallback.take()?.command;
         self.commands.pop_front();
         self.outcomes.pop_front();
         Some(command)
@@ -217,7 +217,7 @@ impl Pipeline {
             requests: 0,
             outcomes: 0,
             answer,
-            again: None,
+            solo_fallback: None,
         });
     }
 
@@ -365,9 +365,9 @@ impl Pipeline {
             }
         }
         if group.is_none() {
-            self.requests.shrink_to(KEPT_REQUESTS);
-            self.commands.shrink_to(KEPT_REQUESTS);
-            self.outcomes.shrink_to(KEPT_REQUESTS);
+            self.requests.shrink_to(IDLE_CAPACITY);
+            self.commands.shrink_to(IDLE_CAPACITY);
+            self.outcomes.shrink_to(IDLE_CAPACITY);
         }
         group
     }

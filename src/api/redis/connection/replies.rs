@@ -7,7 +7,7 @@ use super::{
     Handler,
     ends::End,
     pacing,
-    wire::{FEW_BYTES, IDLE_BYTES},
+    wire::{BACKLOG_BYTES, IDLE_BYTES},
 };
 use crate::{
     admission::{WorkBudget, offload},
@@ -45,7 +45,7 @@ impl Handler<'_> {
             }
             self.wire.unwritten = copied.min(self.pipeline.bytes());
             self.answer(reply).await?;
-            self.send_many().await?;
+            self.send_if_backlogged().await?;
             if pacing::is_over(1 + weight / 1024) {
                 self.throttle().await;
             }
@@ -71,14 +71,14 @@ impl Handler<'_> {
             self.wire.make_room(bytes).await?;
         }
         offload(bytes, || self.reply(reply));
-        self.wire.keep_room(permit);
+        self.wire.keep_permit(permit);
         Ok(())
     }
 
     /// Writes messages, once the node has room for them. Otherwise, one large message would fill
     /// the send queues of all subscribers at once.
     pub(super) async fn write_messages(&mut self, inbox: &Inbox) -> Result<(), End> {
-        let (messages, _awaited) = (inbox.take(FEW_BYTES), AwaitGuard::new(inbox));
+        let (messages, _awaited) = (inbox.take(BACKLOG_BYTES), AwaitGuard::new(inbox));
         if !memory::has_room_for(MESSAGE_MARGIN) {
             self.wire.make_room(messages.iter().map(|message| message.bytes()).sum()).await?;
         }
@@ -104,18 +104,18 @@ impl Handler<'_> {
         }
         // A client that does not read may get the same error many times. Repeats share their
         // memory.
-        if is_error && self.wire.output.len() >= FEW_BYTES {
+        if is_error && self.wire.output.len() >= BACKLOG_BYTES {
             self.wire.output.write_often(self.client.version, reply);
         } else {
             self.wire.output.write(self.client.version, reply);
         }
     }
 
-    /// Sends the pending replies if they have reached `FEW_BYTES`, or less while memory is
+    /// Sends the pending replies if they have reached `BACKLOG_BYTES`, or less while memory is
     /// short.
-    pub(super) async fn send_many(&mut self) -> Result<(), End> {
+    pub(super) async fn send_if_backlogged(&mut self) -> Result<(), End> {
         match self.wire.output.len() {
-            FEW_BYTES.. => self.wire.send().await,
+            BACKLOG_BYTES.. => self.wire.send().await,
             IDLE_BYTES.. if memory::is_short() => self.wire.send_all_but(IDLE_BYTES).await,
             _ => Ok(()),
         }
@@ -124,7 +124,7 @@ impl Handler<'_> {
     /// Whether the output accepts Pub/Sub messages and invalidations. Otherwise they stay in their
     /// own queues, which have their own limits.
     pub(super) fn takes_messages(&self) -> bool {
-        self.wire.output.len() < FEW_BYTES
+        self.wire.output.len() < BACKLOG_BYTES
     }
 
     /// Writes which keys the client must drop from its cache.

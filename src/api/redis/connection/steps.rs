@@ -73,7 +73,7 @@ pub(super) fn in_steps(independent: bool, answer: Answer) -> Answer {
         let has_effect =
             errors().filter(|error| error.applied() == Some(false)).count() < all.len();
         let is_of_step = |error: &Error| match error {
-            Error::Rejected(rejection) => !rejection.passes(),
+            Error::Rejected(rejection) => !rejection.is_transient(),
             other => !other.aborts(),
         };
         match errors().find(|error| !(independent && is_of_step(error))) {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Handler, ends::End, wire::FEW_BYTES};
+use super::{Handler, ends::End, wire::BACKLOG_BYTES};
 use crate::{
     admission::RequestBudget,
     api::redis::{
@@ -46,7 +46,7 @@ impl Handler<'_> {
         self.settle().await?;
         self.wire.input = self.wire.input[..].into();
         let bytes = bytes_of_copy(arguments);
-        if bytes < FEW_BYTES {
+        if bytes < BACKLOG_BYTES {
             *arguments = copied(arguments);
         }
         if !is_exec(arguments) {
@@ -70,7 +70,7 @@ impl Handler<'_> {
     /// Waits until the transaction's queue may grow by `bytes`.
     pub(super) async fn wait_to_queue(&mut self, bytes: usize) -> Result<error::Result<()>, End> {
         self.wire.release();
-        let _queue = self.wire.charge_receive_queue(bytes.max(FEW_BYTES));
+        let _queue = self.wire.charge_receive_queue(bytes.max(BACKLOG_BYTES));
         Ok(self.wire.send_during(self.client.reserve_next(bytes)).await?)
     }
 

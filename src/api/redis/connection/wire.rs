@@ -72,7 +72,7 @@ const MOST_READ_BYTES: usize = 64 * 1024;
 const BULK_READS: u8 = 8;
 const WINDOW_BYTES: usize = 1024;
 /// The node executes commands while fewer bytes of replies are pending.
-pub(crate) const FEW_BYTES: usize = 256 * 1024;
+pub(crate) const BACKLOG_BYTES: usize = 256 * 1024;
 
 thread_local! {
     /// The buffer that a connection gave back last. Otherwise each request would allocate one.
@@ -117,7 +117,7 @@ pub(crate) struct Wire<'a> {
     /// Set while the client must finish a request. Boxed, to keep an idle connection small.
     unfinished: Option<Box<ClientsTurn>>,
     /// The part of the request budget for a large input buffer, which takes many commands at once.
-    many: Option<RequestMemory>,
+    read_buffer_memory: Option<RequestMemory>,
     /// Whether neither side reads: the client leaves its replies, and the node has no room to read
     /// ahead. The client may wait until the node reads.
     is_stuck: bool,
@@ -151,7 +151,7 @@ impl<'a> Wire<'a> {
             request: None,
             request_loan: None,
             unfinished: None,
-            many: None,
+            read_buffer_memory: None,
             is_stuck: false,
         }
     }
@@ -177,9 +177,9 @@ impl<'a> Wire<'a> {
         }
         let rest = expected.saturating_sub(self.input.len());
         let read = poll_fn(|cx| {
-            let had_many = self.output.len() >= FEW_BYTES;
+            let had_many = self.output.len() >= BACKLOG_BYTES;
             let _ = self.poll_send(cx)?;
-            if had_many && self.output.len() < FEW_BYTES {
+            if had_many && self.output.len() < BACKLOG_BYTES {
                 return Poll::Ready(io::Result::Ok(None));
             }
             self.prepare(rest);
@@ -206,7 +206,7 @@ impl<'a> Wire<'a> {
         if self.input.capacity() == 0 {
             self.input = SPARE.take();
         }
-        let Self { node, connection, many, .. } = self;
+        let Self { node, connection, read_buffer_memory, .. } = self;
         let (budget, usual) = (&node.admission.request_bytes, self.read_bytes);
         let may_read_usual = rest >= usual
             || usual <= IDLE_BYTES
@@ -214,14 +214,14 @@ impl<'a> Wire<'a> {
             || self.request_loan.is_some()
             || budget.has_spare()
                 && !memory::is_short()
-                && budget.try_reserve(many, usual, connection);
+                && budget.try_reserve(read_buffer_memory, usual, connection);
         self.input.reserve(rest.max(if may_read_usual { usual } else { IDLE_BYTES }));
     }
 
     /// Frees large buffers while the client sends nothing. The next argument needs `rest` more
     /// bytes.
     fn shrink(&mut self, rest: usize) {
-        self.many = None;
+        self.read_buffer_memory = None;
         if rest < IDLE_BYTES && (self.input.is_empty() || self.input.try_reclaim(rest + IDLE_BYTES))
         {
             let unparsed = BytesMut::from(&self.input[..]);
@@ -354,9 +354,9 @@ impl<'a> Wire<'a> {
 
     /// Sends replies during a wait for memory, and reads nothing.
     pub(crate) async fn send_during<T>(&mut self, wait: impl Future<Output = T>) -> io::Result<T> {
-        self.many = None;
+        self.read_buffer_memory = None;
         // A client that is blocked in its write cannot read.
-        self.unread.take_if(|_| self.output.len() < FEW_BYTES);
+        self.unread.take_if(|_| self.output.len() < BACKLOG_BYTES);
         let mut wait = pin!(wait);
         poll_fn(|cx| {
             let _ = self.poll_send(cx)?;
@@ -399,7 +399,7 @@ impl<'a> Wire<'a> {
     /// Sends the replies. If the client leaves many unread, reads its next commands meanwhile, and
     /// returns when the node should execute them.
     pub(crate) async fn send(&mut self) -> Result<(), End> {
-        self.send_all_but(FEW_BYTES).await
+        self.send_all_but(BACKLOG_BYTES).await
     }
 
     /// Sends the replies until fewer than `most` bytes are pending, or the client waits until the
@@ -440,7 +440,7 @@ impl<'a> Wire<'a> {
                 is_its_turn.then(|| self.unread.take().unwrap_or_else(|| connection.wait()));
             // If the replies are smaller than their commands, executing more commands frees memory.
             let saves_memory =
-                most == FEW_BYTES && !is_full && self.buffered_bytes() < self.received;
+                most == BACKLOG_BYTES && !is_full && self.buffered_bytes() < self.received;
             if has_budget && (self.output.len() < most || saves_memory || is_full && self.is_stuck)
             {
                 return Ok(());
@@ -480,7 +480,7 @@ impl<'a> Wire<'a> {
     }
 
     /// Holds the permit of a large reply until the reply is sent.
-    pub(crate) fn keep_room(&mut self, room: Option<ResponsePermit>) {
+    pub(crate) fn keep_permit(&mut self, room: Option<ResponsePermit>) {
         if room.is_none() {
             return;
         }
@@ -518,7 +518,7 @@ impl<'a> Wire<'a> {
 
     fn guaranteed_bytes(&self) -> usize {
         let all = self.node.admission.responses.bytes();
-        (all - all / 4).max(FEW_BYTES)
+        (all - all / 4).max(BACKLOG_BYTES)
     }
 
     fn borrowed_bytes(&self) -> usize {

@@ -23,7 +23,7 @@ use crate::{
 
 /// The size of each member's range of client ids. So a client has the same id in the lists of all
 /// nodes.
-const IDS: u64 = 1 << 32;
+const IDS_PER_MEMBER: u64 = 1 << 32;
 /// The number of such ranges. It keeps all ids below 2^53.
 const MEMBERS: u64 = 1 << 20;
 
@@ -83,7 +83,7 @@ pub(crate) struct TrackingProfile {
 impl Clients {
     /// `unread` counts the invalidations that wait for clients.
     pub(crate) fn new(member: u64, unread: Arc<SoftLimit>) -> Self {
-        let next = AtomicU64::new((member % MEMBERS) * IDS + 1);
+        let next = AtomicU64::new((member % MEMBERS) * IDS_PER_MEMBER + 1);
         Self { next, open: Mutex::default(), unread }
     }
 

@@ -20,7 +20,7 @@ pub(crate) const CHEAP: Duration = Duration::from_micros(200);
 const SLOTS: usize = 4096;
 /// The low two bits of a slot, which hold the counter. The other bits are a tag from the class's
 /// hash.
-const COUNTER: u32 = 3;
+const COUNTER_MASK: u32 = 3;
 /// From this count on, a class is expensive.
 const EXPENSIVE: u32 = 2;
 
@@ -39,7 +39,7 @@ impl CostClass {
     }
 
     fn tag(self) -> u32 {
-        (self.hash >> 32) as u32 & !COUNTER
+        (self.hash >> 32) as u32 & !COUNTER_MASK
     }
 }
 
@@ -58,7 +58,7 @@ impl Costs {
     fn count(&self, class: CostClass) -> (&AtomicU32, u32) {
         let slot = &self.0[class.hash as usize % SLOTS];
         match slot.load(Relaxed) {
-            known if known & !COUNTER == class.tag() => (slot, known & COUNTER),
+            known if known & !COUNTER_MASK == class.tag() => (slot, known & COUNTER_MASK),
             _ => (slot, if class.has_script { EXPENSIVE } else { 0 }),
         }
     }
@@ -70,7 +70,8 @@ impl Costs {
     /// Learns from a change that has run.
     pub(crate) fn note(&self, class: CostClass, was_expensive: bool) {
         let (slot, before) = self.count(class);
-        let after = if was_expensive { COUNTER.min(before + 1) } else { before.saturating_sub(1) };
+        let after =
+            if was_expensive { COUNTER_MASK.min(before + 1) } else { before.saturating_sub(1) };
         if after != before {
             slot.store(class.tag() | after, Relaxed);
         }

@@ -16,14 +16,14 @@ use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use super::topology::{ClusterNode, INTERVAL, SharedQuestion, ask_for_address};
+use super::topology::{ClusterNode, INTERVAL, SharedPoll, ask_for_address};
 use crate::{error::NodeRef, net::HostPort, service::ClusterView};
 
 /// What the nodes of the other shards have said last, by their ids.
 #[derive(Default)]
 pub(crate) struct OtherShards {
     nodes: Mutex<BTreeMap<u64, Announcement>>,
-    asked: SharedQuestion,
+    asked: SharedPoll,
 }
 
 /// What a node says about itself.

@@ -64,14 +64,14 @@ impl Port {
 /// Where clients of Redis Cluster reach the members.
 pub(crate) struct Topology {
     own: HostPort,
-    others: Mutex<BTreeMap<u64, Other>>,
-    asked: SharedQuestion,
+    others: Mutex<BTreeMap<u64, MemberAddress>>,
+    asked: SharedPoll,
     pub(crate) other_shards: OtherShards,
 }
 
 /// Another member that has sent its address at least once.
 #[derive(Clone)]
-struct Other {
+struct MemberAddress {
     address: HostPort,
     /// Whether the member replied to the last poll with an address.
     answers: bool,
@@ -80,9 +80,9 @@ struct Other {
 /// Lets concurrent callers share one poll. Each caller returns after a poll that began after its
 /// call. Holds the start time of the last completed poll.
 #[derive(Default)]
-pub(crate) struct SharedQuestion(AsyncMutex<Option<Instant>>);
+pub(crate) struct SharedPoll(AsyncMutex<Option<Instant>>);
 
-impl SharedQuestion {
+impl SharedPoll {
     pub(crate) async fn ask(&self, question: impl Future<Output = ()>) {
         let called = Instant::now();
         let mut last_began = self.0.lock().await;
@@ -118,12 +118,12 @@ impl Topology {
         Self {
             own,
             others: Mutex::default(),
-            asked: SharedQuestion::default(),
+            asked: SharedPoll::default(),
             other_shards: OtherShards::default(),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Other>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, MemberAddress>> {
         self.others.lock()
     }
 
@@ -212,7 +212,7 @@ impl Topology {
             let address = answer.first().and_then(|word| std::str::from_utf8(word).ok());
             let mut others = self.lock();
             if let Some(address) = address.and_then(|address| address.parse().ok()) {
-                others.insert(member.id, Other { address, answers: true });
+                others.insert(member.id, MemberAddress { address, answers: true });
             } else if let Some(other) = others.get_mut(&member.id) {
                 other.answers = false;
             }
@@ -231,7 +231,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ten_thousand_clients_share_two_questions() {
-        let (question, asked) = (SharedQuestion::default(), Cell::new(0));
+        let (question, asked) = (SharedPoll::default(), Cell::new(0));
         let ask = async || {
             asked.set(asked.get() + 1);
             // No member answers.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use self::early_pops::Early;
+use self::early_pops::EarlyPop;
 use crate::state::{PartitionSet, Summary, ValueType, partition};
 
 /// What a client waits for: the value type, and the consumer group for `XREADGROUP`. Clients of the
@@ -45,7 +45,7 @@ struct WaitingClient {
     kind: WaitKind,
     /// How many elements the client wants. 0 for `XREAD`, which takes none.
     wants: usize,
-    early: Early,
+    early: EarlyPop,
     /// Shared with the client's ticket, so its address also identifies the client.
     wake: Arc<Notify>,
 }
@@ -110,7 +110,7 @@ impl WaitQueues {
             queue.waiting.push_back(WaitingClient {
                 kind: kind.clone(),
                 wants,
-                early: Early::default(),
+                early: EarlyPop::default(),
                 wake: Arc::clone(&wake),
             });
         }

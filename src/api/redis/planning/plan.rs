@@ -146,7 +146,7 @@ impl Plan {
     }
 
     /// Replaces the error text `from` with `to`. Affects only a plan of operations.
-    pub(crate) fn renaming(self, from: &'static str, to: &'static str) -> Self {
+    pub(crate) fn with_error_text(self, from: &'static str, to: &'static str) -> Self {
         let Self::Operations(Operations { list, transaction, part, answer }) = self else {
             return self;
         };

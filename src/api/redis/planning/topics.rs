@@ -25,12 +25,12 @@ impl Topics {
     }
 
     /// The internal name of a channel. Sharded Pub/Sub has a namespace of its own.
-    pub(crate) fn inside(self, name: &Bytes) -> Bytes {
+    pub(crate) fn internal_name(self, name: &Bytes) -> Bytes {
         if self == Self::Sharded { sharded(name) } else { name.clone() }
     }
 }
 
 /// The message of PUBLISH.
 pub(crate) fn message(topics: Topics, arguments: &Arguments) -> Published {
-    Published::copied(&topics.inside(&arguments[1]), &arguments[2])
+    Published::copied(&topics.internal_name(&arguments[1]), &arguments[2])
 }

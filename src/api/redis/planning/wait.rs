@@ -51,7 +51,7 @@ pub(crate) enum Aim {
     /// Pops elements. The function makes the reply from the key and the popped elements.
     Take(Take, fn(&Bytes, CollectionResult) -> Reply),
     /// XREAD.
-    Read(Newer),
+    Read(StreamRead),
     /// XREADGROUP.
     ReadGroup(Arc<GroupRead>),
 }
@@ -68,14 +68,14 @@ pub(crate) enum After {
 }
 
 /// The options of XREAD.
-pub(crate) struct Newer {
+pub(crate) struct StreamRead {
     /// The start in each stream, in the order of the keys.
     pub(crate) after: Vec<After>,
     /// COUNT: the most entries of each stream.
     pub(crate) most: usize,
 }
 
-impl Newer {
+impl StreamRead {
     /// The reply with the entries of the streams, if there are any.
     pub(crate) fn reply(
         &self,
@@ -139,7 +139,7 @@ impl Wait {
     /// XREAD. `block` is the BLOCK option: `None` does not block, and `Some(None)` blocks for ever.
     pub(crate) fn read(
         keys: &[Bytes],
-        newer: Newer,
+        newer: StreamRead,
         block: Option<Option<Duration>>,
     ) -> Result<Self, Reply> {
         Self::on_streams(keys, Aim::Read(newer), block)
@@ -196,12 +196,12 @@ impl Wait {
     }
 
     /// For a command that replies with a single element: finding nothing gives a null bulk string.
-    pub(crate) fn of_one(self) -> Self {
+    pub(crate) fn with_null_reply(self) -> Self {
         Self { nothing: Reply::Null, ..self }
     }
 
     /// Sets the command's name and arguments.
-    pub(crate) fn of_command(self, command: Vec<Bytes>) -> Self {
+    pub(crate) fn with_command(self, command: Vec<Bytes>) -> Self {
         Self { command, ..self }
     }
 
@@ -220,7 +220,7 @@ impl Wait {
     }
 
     /// For a command that never blocks, such as LMPOP.
-    pub(crate) fn at_once(self) -> Self {
+    pub(crate) fn non_blocking(self) -> Self {
         Self { waits: false, ..self }
     }
 

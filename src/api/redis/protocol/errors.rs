@@ -52,7 +52,7 @@ pub(crate) fn after_a_step(error: &Reply) -> Reply {
 fn rejected(rejection: &Rejection) -> Reply {
     match rejection {
         Rejection::NotOpen => Reply::Error(format!("LOADING {rejection}")),
-        _ if rejection.passes() => Reply::Error(format!("TRYAGAIN {rejection}")),
+        _ if rejection.is_transient() => Reply::Error(format!("TRYAGAIN {rejection}")),
         Rejection::CrossSlot(_) => Reply::Error(format!("CROSSSLOT {rejection}")),
         Rejection::NotANumber => Reply::error(NOT_AN_INTEGER),
         Rejection::WrongType => Reply::error(WRONG_TYPE),

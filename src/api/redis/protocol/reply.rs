@@ -195,7 +195,7 @@ pub(crate) struct Output {
     /// How much of the first part was sent.
     sent: usize,
     /// Whether bytes were written to the socket since its last flush.
-    is_held: bool,
+    needs_flush: bool,
 }
 
 impl Output {
@@ -206,7 +206,7 @@ impl Output {
 
     /// Whether everything was sent.
     pub(crate) fn is_empty(&self) -> bool {
-        self.parts.is_empty() && self.tail.is_empty() && !self.is_held
+        self.parts.is_empty() && self.tail.is_empty() && !self.needs_flush
     }
 
     /// Frees the spare capacity of `tail` if it exceeds the unsent bytes by more than `most`. `len`
@@ -245,7 +245,7 @@ impl Output {
 
     /// Consumes the first `bytes` of what [`Self::next`] returned, because they were sent.
     pub(crate) fn advance(&mut self, bytes: usize) {
-        self.is_held = true;
+        self.needs_flush = true;
         let Some((first, times)) = self.parts.front_mut() else { return self.tail.advance(bytes) };
         self.sent += bytes;
         if self.sent < first.len() {
@@ -270,7 +270,7 @@ impl Output {
 
     /// Records that the socket was flushed.
     pub(crate) fn flushed(&mut self) {
-        self.is_held = false;
+        self.needs_flush = false;
     }
 
     /// Adds a reply that may repeat many times in a row. Equal replies share one part.

@@ -166,7 +166,7 @@ impl Sandbox {
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         lua.set_memory_limit(MAX_MEMORY)?;
         let state = State::default();
-        state.watch(&lua, STEP)?;
+        state.set_checkpoints(&lua, STEP)?;
         lua.set_app_data(state.clone());
         let functions = functions(&lua, &state)?;
         let prelude = lua.load(PRELUDE).set_name(format!("={PRELUDE_NAME}"));
@@ -206,7 +206,7 @@ impl Sandbox {
                 if bytes > MAX_VALUE_BYTES {
                     state.make_room_for(lua, reply.longest_text())?;
                 }
-                state.gets(lua, bytes)?;
+                state.prepare_for_strings(lua, bytes)?;
                 let is_error = matches!(reply, Reply::Error(_));
                 // If Lua has no memory for the reply, abort: the script must not catch that error
                 // and go on, because a popped element would be lost.
@@ -264,7 +264,7 @@ impl Sandbox {
         within_budget(keys.len() + arguments.len()).map_err(Error::runtime)?;
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
         self.state.make_room_for(lua, longest.max(bytes / 2))?;
-        self.state.gets(lua, bytes)?;
+        self.state.prepare_for_strings(lua, bytes)?;
         if keys.len() + arguments.len() > FEW || bytes > MAX_VALUE_BYTES {
             for texts in [keys, arguments] {
                 let table = lua.create_table_with_capacity(texts.len(), 0)?;
@@ -377,13 +377,13 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     let shared = state.clone();
     // Runs a checkpoint now and restarts the instruction count, so that no hook runs while the
     // prelude fills Lua's stack.
-    let rest = move |lua: &Lua, ()| shared.check().and_then(|()| shared.watch(lua, STEP));
+    let rest = move |lua: &Lua, ()| shared.check().and_then(|()| shared.set_checkpoints(lua, STEP));
     add("rest", lua.create_function(rest))?;
     let shared = state.clone();
     // The prelude announces each large string that it builds.
     let large = move |lua: &Lua, bytes: f64| {
         within_budget(bytes as usize / budget::STEP_BYTES).map_err(Error::runtime)?;
-        shared.gets(lua, bytes as usize)
+        shared.prepare_for_strings(lua, bytes as usize)
     };
     add("large", lua.create_function(large))?;
     let shared = state.clone();

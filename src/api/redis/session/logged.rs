@@ -57,7 +57,8 @@ impl ReplyForm {
                 MAX_RUN_ANSWER_BYTES >> 10
             )));
         };
-        let answer = RedisAnswer { messages: in_turns(messages), written, script_calls, ..answer };
+        let answer =
+            RedisAnswer { messages: flatten_messages(messages), written, script_calls, ..answer };
         Ok(match self {
             Self::Entries if reply == encode_reply(Reply::NullArray, version) => answer,
             Self::Reply | Self::Entries => RedisAnswer { reply, ..answer },
@@ -77,7 +78,7 @@ pub(crate) struct RemoteCaller {
 }
 
 /// Flattens messages as a [`RedisAnswer`] has them: channel, message, channel, message.
-pub(crate) fn in_turns(messages: Vec<Published>) -> Vec<Bytes> {
+pub(crate) fn flatten_messages(messages: Vec<Published>) -> Vec<Bytes> {
     messages.into_iter().flat_map(|Published { channel, message }| [channel, message]).collect()
 }
 
@@ -107,7 +108,7 @@ impl RemoteCaller {
         // Side effects that are too large are left out. After a lost answer, messages are then
         // lost, caches are invalidated later, and MONITOR shows less.
         let messages =
-            if fits(&in_turns(messages.to_vec())) { messages.to_vec() } else { Vec::new() };
+            if fits(&flatten_messages(messages.to_vec())) { messages.to_vec() } else { Vec::new() };
         let written = if fits(written) { written.to_vec() } else { Vec::new() };
         let script_calls = if fits(&script_calls) { script_calls } else { Vec::new() };
         (!replies.is_empty() && fits(&replies)).then(|| {

@@ -30,10 +30,10 @@ type ReadFields = Vec<(Bytes, Option<Bytes>)>;
 
 /// What a client has read of its watched keys.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct WatchedFields(Arc<Mutex<Noted>>);
+pub(crate) struct WatchedFields(Arc<Mutex<FieldReads>>);
 
 #[derive(Debug, Default)]
-struct Noted {
+struct FieldReads {
     /// The watched keys that the client has used, with the fields that it has read. `None` if EXEC
     /// must compare the key's version, because the client has used the key in another way.
     keys: BTreeMap<Bytes, Option<ReadFields>>,
@@ -55,7 +55,7 @@ impl WatchedFields {
                     Some((key.clone(), names.clone()))
                 }
                 one => {
-                    one.keys().filter(|key| is_watched(key)).for_each(|key| self.note(key, None));
+                    one.keys().filter(|key| is_watched(key)).for_each(|key| self.record(key, None));
                     None
                 }
             });
@@ -67,7 +67,7 @@ impl WatchedFields {
         operations.answer = Box::new(move |outcomes| {
             answer(&mut reads.into_iter().zip(outcomes).map(|(read, done)| {
                 if let Some((key, names)) = read {
-                    noted.note(&key, found(names, &done));
+                    noted.record(&key, found(names, &done));
                 }
                 done
             }))
@@ -77,26 +77,26 @@ impl WatchedFields {
 
     /// Makes EXEC compare the versions of all watched keys.
     pub(crate) fn need_versions(&self, watched: &[Compare]) {
-        watched.iter().for_each(|one| self.note(&one.key, None));
+        watched.iter().for_each(|one| self.record(&one.key, None));
     }
 
     /// The memory that the notes take.
     pub(crate) fn kept_bytes(&self) -> usize {
-        let Noted { keys, size: (count, bytes) } = &*self.0.lock();
+        let FieldReads { keys, size: (count, bytes) } = &*self.0.lock();
         let of_keys = keys.keys().map(|key| FIELD_BYTES + key.len()).sum::<usize>();
         of_keys + count * FIELD_BYTES + bytes
     }
 
     /// Drops the recorded fields to free memory. EXEC then compares the versions of their hashes.
     pub(crate) fn forget(&self) {
-        let Noted { keys, size } = &mut *self.0.lock();
+        let FieldReads { keys, size } = &mut *self.0.lock();
         keys.values_mut().for_each(|fields| *fields = None);
         *size = (0, 0);
     }
 
     /// Adds fields to the record of `key`. `None` makes EXEC compare the key's version.
-    fn note(&self, key: &Bytes, fields: Option<ReadFields>) {
-        let Noted { keys, size } = &mut *self.0.lock();
+    fn record(&self, key: &Bytes, fields: Option<ReadFields>) {
+        let FieldReads { keys, size } = &mut *self.0.lock();
         let known = keys.entry(Bytes::copy_from_slice(key)).or_insert_with(|| Some(Vec::new()));
         let (Some(all), Some(fields)) = (&mut *known, fields) else {
             *known = None;
@@ -118,7 +118,7 @@ impl WatchedFields {
         room: usize,
         level: impl Fn() -> u32,
     ) -> Vec<Compare> {
-        let Noted { keys, size } = &mut *self.0.lock();
+        let FieldReads { keys, size } = &mut *self.0.lock();
         let may_compare = || size.1 <= room && level() >= FIELDS_LEVEL;
         let condition = |one: Compare| {
             let fields = keys.remove(&one.key).flatten().filter(|_| may_compare());
@@ -152,7 +152,7 @@ mod tests {
         let test = Test::Exists(true);
         let watched = ["a", "b", "c"].map(|key| Compare { key: key.into(), test: test.clone() });
         for one in &watched {
-            read.note(&one.key, Some(vec![("field".into(), Some(vec![0; bytes].into()))]));
+            read.record(&one.key, Some(vec![("field".into(), Some(vec![0; bytes].into()))]));
         }
         let conditions = read.conditions(watched.into(), room, || FIELDS_LEVEL);
         conditions.iter().map(|one| matches!(one.test, Test::Fields(_))).collect()

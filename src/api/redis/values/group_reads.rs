@@ -86,8 +86,10 @@ impl GroupRead {
             let mut group = self.group_of(txn, key)?;
             group.see(&self.consumer, now_ms);
             let entries = match after {
-                Some(after) => Some(self.again(&mut group, *after, now_ms, &mut capacity)?),
-                None => self.new_ones(&mut group, now_ms, &mut capacity)?,
+                Some(after) => {
+                    Some(self.deliver_pending(&mut group, *after, now_ms, &mut capacity)?)
+                }
+                None => self.deliver_new(&mut group, now_ms, &mut capacity)?,
             };
             group.write(txn)?;
             found.extend(entries.map(|entries| (Reply::Bulk(key.clone()), entries)));
@@ -110,7 +112,7 @@ impl GroupRead {
     }
 
     /// Delivers new entries, which become pending unless NOACK is set.
-    fn new_ones(
+    fn deliver_new(
         &self,
         group: &mut ConsumerGroup<'_>,
         now_ms: u64,
@@ -138,7 +140,7 @@ impl GroupRead {
     }
 
     /// Delivers the consumer's pending entries after the ID `after` again.
-    fn again(
+    fn deliver_pending(
         &self,
         group: &mut ConsumerGroup<'_>,
         after: EntryId,

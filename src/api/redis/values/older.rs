@@ -19,13 +19,13 @@ pub(crate) const FIELDS_LEVEL: u32 = 2;
 impl Operations {
     /// Replaces each query of a hash with a `Get`, if the cluster's feature `level` requires it.
     pub(crate) fn for_level(mut self, level: impl Fn() -> u32) -> Self {
-        let looks_at_hashes = self.list.iter().any(|one| look_at_hash(one).is_some());
+        let looks_at_hashes = self.list.iter().any(|one| hash_query(one).is_some());
         if !looks_at_hashes || level() >= FIELDS_LEVEL {
             return self;
         }
         let mut looks = Vec::with_capacity(self.list.len());
         for one in &mut self.list {
-            let query = look_at_hash(one).cloned();
+            let query = hash_query(one).cloned();
             let key = one.keys().next().cloned();
             if let Some(key) = key.filter(|_| query.is_some()) {
                 *one = TxnOperation::Get(key);
@@ -37,7 +37,7 @@ impl Operations {
             answer(&mut looks.into_iter().zip(outcomes).map(|(query, done)| {
                 let Completed { outcome, ttl_clock } = done;
                 let outcome = match (query, outcome) {
-                    (Some(query), Ok(outcome)) => looked(&query, outcome),
+                    (Some(query), Ok(outcome)) => answer_from_value(&query, outcome),
                     (_, outcome) => outcome,
                 };
                 Completed { outcome, ttl_clock }
@@ -48,7 +48,7 @@ impl Operations {
 }
 
 /// The query of an operation, if it reads a hash.
-fn look_at_hash(operation: &TxnOperation) -> Option<&CollectionQuery> {
+fn hash_query(operation: &TxnOperation) -> Option<&CollectionQuery> {
     match operation {
         TxnOperation::Query(_, query) if query.value_type == ValueType::Hash => Some(query),
         _ => None,
@@ -56,7 +56,7 @@ fn look_at_hash(operation: &TxnOperation) -> Option<&CollectionQuery> {
 }
 
 /// Answers `query` from the outcome of the `Get` that replaced it.
-fn looked(query: &CollectionQuery, outcome: Outcome) -> Result<Outcome> {
+fn answer_from_value(query: &CollectionQuery, outcome: Outcome) -> Result<Outcome> {
     let GetOutcome(found) = typed(outcome)?;
     let result = match found {
         Some(Versioned { value, value_type: ValueType::Hash, .. }) => {

@@ -33,7 +33,7 @@ type Counts = BTreeMap<u64, u64>;
 
 /// The node's cache of counts, for all streams. It is cleared when it is full.
 #[derive(Default)]
-struct Known {
+struct CountCache {
     parts: HashMap<Fingerprint, Arc<Counts>>,
     /// The number of counts in all cached parts.
     consumers: usize,
@@ -121,7 +121,7 @@ fn consumers_of(
     part: Range<usize>,
     fingerprint: Fingerprint,
 ) -> Result<Arc<Counts>, Reply> {
-    static KNOWN: LazyLock<Mutex<Known>> = LazyLock::new(Mutex::default);
+    static KNOWN: LazyLock<Mutex<CountCache>> = LazyLock::new(Mutex::default);
     let known = || KNOWN.lock();
     budget::step(1)?;
     if let Some(counts) = known().parts.get(&fingerprint) {
@@ -130,7 +130,7 @@ fn consumers_of(
     let counts = Arc::new(count_part(stream, part)?);
     let mut known = known();
     if MAX_KNOWN.reached_if(known.consumers + counts.len() > MAX_KNOWN.get()) {
-        *known = Known::default();
+        *known = CountCache::default();
     }
     known.consumers += counts.len();
     known.parts.insert(fingerprint, Arc::clone(&counts));

@@ -135,7 +135,7 @@ impl Nodes {
     }
 
     /// Carries out a typed line. Returns the answer for the person; none to an empty line.
-    pub(super) async fn obey(&mut self, line: &str) -> Option<String> {
+    pub(super) async fn execute_line(&mut self, line: &str) -> Option<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         Some(match words[..] {
             [] => return None,

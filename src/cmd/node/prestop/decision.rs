@@ -9,7 +9,7 @@ use crate::{
 
 /// The desired number of pods with its source, or the error of reading it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Known {
+pub(super) enum DesiredPods {
     /// According to the Kubernetes API.
     Api(Result<Desired, ApiError>),
     /// According to the scale file.
@@ -18,7 +18,7 @@ pub(super) enum Known {
     Nothing,
 }
 
-impl Known {
+impl DesiredPods {
     /// Whether the Kubernetes API has returned the number. The scale file may be outdated.
     pub(super) fn is_current(&self) -> bool {
         matches!(self, Self::Api(Ok(_)))
@@ -60,33 +60,33 @@ impl Decision {
 }
 
 /// Reads the desired number of nodes from the scale file.
-pub(super) fn from_file(path: Option<&PathBuf>) -> Known {
-    let Some(path) = path else { return Known::Nothing };
+pub(super) fn from_file(path: Option<&PathBuf>) -> DesiredPods {
+    let Some(path) = path else { return DesiredPods::Nothing };
     let replicas = ScaleFile::read(path).and_then(|file| file.replicas());
-    Known::File(replicas.map_err(|error| error.to_string()))
+    DesiredPods::File(replicas.map_err(|error| error.to_string()))
 }
 
 /// Decides what the pod with this ordinal does, and gives the reason.
-pub(super) fn decide(ordinal: &Result<u32, String>, known: &Known) -> (Decision, String) {
+pub(super) fn decide(ordinal: &Result<u32, String>, known: &DesiredPods) -> (Decision, String) {
     let restart = |why: String| (Decision::Restart, why);
     let ordinal = match ordinal {
         Ok(ordinal) => *ordinal,
         Err(why) => return (Decision::Stop, why.clone()),
     };
     let desired = match known {
-        Known::Api(Ok(desired)) => *desired,
+        DesiredPods::Api(Ok(desired)) => *desired,
         // `helm uninstall` deletes the Role before the pods read their StatefulSet.
-        Known::Api(Err(error @ ApiError::Denied(_))) => {
+        DesiredPods::Api(Err(error @ ApiError::Denied(_))) => {
             return (Decision::Stop, format!("the desired number of pods is unknown: {error}"));
         }
-        Known::Api(Err(error)) => {
+        DesiredPods::Api(Err(error)) => {
             return restart(format!("the desired number of pods is unknown: {error}"));
         }
-        Known::File(Ok(replicas)) => Desired::replicas(*replicas),
-        Known::File(Err(why)) => {
+        DesiredPods::File(Ok(replicas)) => Desired::replicas(*replicas),
+        DesiredPods::File(Err(why)) => {
             return restart(format!("the desired number of nodes is unknown: {why}"));
         }
-        Known::Nothing => {
+        DesiredPods::Nothing => {
             return restart("no source for the desired number of nodes is configured".into());
         }
     };
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn only_scaling_down_makes_a_pod_leave() {
-        let api = |desired| Known::Api(Ok(desired));
-        let failing = |error| Known::Api(Err(error));
+        let api = |desired| DesiredPods::Api(Ok(desired));
+        let failing = |error| DesiredPods::Api(Err(error));
         let deleting = Desired { deleting: true, ..Desired::replicas(3) };
         let from = |start, replicas| api(Desired { start, ..Desired::replicas(replicas) });
         use Decision::{Leave, Restart, Stop};
@@ -152,11 +152,11 @@ mod tests {
             (4, failing(ApiError::Denied("forbidden".into())), Stop, "forbidden"),
             (4, failing(ApiError::Unreachable("no answer".into())), Restart, "no answer"),
             // without the API
-            (4, Known::File(Ok(3)), Leave, "3 replicas are desired"),
-            (2, Known::File(Ok(3)), Restart, "ordinal 2"),
-            (4, Known::File(Ok(0)), Stop, "scaled to 0"),
-            (4, Known::File(Err("the file is gone".into())), Restart, "the file is gone"),
-            (4, Known::Nothing, Restart, "no source"),
+            (4, DesiredPods::File(Ok(3)), Leave, "3 replicas are desired"),
+            (2, DesiredPods::File(Ok(3)), Restart, "ordinal 2"),
+            (4, DesiredPods::File(Ok(0)), Stop, "scaled to 0"),
+            (4, DesiredPods::File(Err("the file is gone".into())), Restart, "the file is gone"),
+            (4, DesiredPods::Nothing, Restart, "no source"),
         ];
         for (ordinal, known, decision, why) in table {
             let (decided, because) = decide(&Ok(ordinal), &known);
@@ -179,7 +179,7 @@ mod tests {
             [ordinal(Some("worker-7"), "larder-2"), ordinal(None, "worker"), ordinal(None, "")]
         {
             let why = without.clone().unwrap_err();
-            for known in [Known::Api(Ok(Desired::replicas(1))), Known::File(Ok(1))] {
+            for known in [DesiredPods::Api(Ok(Desired::replicas(1))), DesiredPods::File(Ok(1))] {
                 assert_eq!(decide(&without, &known), (Decision::Stop, why.clone()));
             }
         }

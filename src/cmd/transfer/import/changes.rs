@@ -20,7 +20,7 @@ use tokio::{
 use super::source::{Link, Reply, Source, Trouble};
 
 /// The most changed keys that may wait. Beyond that, comparing all keys is quicker.
-const MOST: usize = 1_000_000;
+const MAX_CHANGED_KEYS: usize = 1_000_000;
 /// After this time without a message, the source gets a PING. If a PING is unanswered by then, the
 /// subscription fails.
 const SILENCE: Duration = Duration::from_secs(20);
@@ -41,7 +41,7 @@ type Barrier = oneshot::Sender<()>;
 struct State {
     changed: Mutex<Changed>,
     /// Notified when a key is added, and when a subscription ends.
-    news: Notify,
+    wakeup: Notify,
 }
 
 #[derive(Default)]
@@ -81,10 +81,10 @@ impl Changes {
             let why = match listen(link, &shared, asked, &prefix).await {
                 Err(Trouble::Source(why)) => why,
                 Err(Trouble::Final(failure)) => failure.to_string(),
-                Ok(()) => format!("more than {MOST} changed keys wait"),
+                Ok(()) => format!("more than {MAX_CHANGED_KEYS} changed keys wait"),
             };
             shared.with(|changed| changed.lost = Some(why));
-            shared.news.notify_one();
+            shared.wakeup.notify_one();
         });
         Ok(())
     }
@@ -101,9 +101,9 @@ impl Changes {
     }
 
     /// Waits until [`Changes::take`] returns something.
-    pub(super) async fn some(&self) {
+    pub(super) async fn wait_for_any(&self) {
         while self.state.with(|changed| changed.keys.is_empty() && changed.lost.is_none()) {
-            self.state.news.notified().await;
+            self.state.wakeup.notified().await;
         }
     }
 
@@ -162,8 +162,8 @@ async fn listen(
                     changed.keys.insert(key);
                     changed.keys.len()
                 });
-                state.news.notify_one();
-                if waiting > MOST {
+                state.wakeup.notify_one();
+                if waiting > MAX_CHANGED_KEYS {
                     return Ok(());
                 }
             }

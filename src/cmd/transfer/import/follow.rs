@@ -26,7 +26,7 @@ use crate::cmd::{
 };
 
 /// The pause before reconnecting to the source.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const FOLLOWING: &str = "Following the source: stop its writers, then press Ctrl-C (or send \
                          SIGINT) for the last comparison";
@@ -77,7 +77,7 @@ pub(super) async fn follow(
     let mut signals = Signals::ending()?;
     let stage = Stage { copying: Cell::new(jobs.len()), ..Stage::default() };
     let result = {
-        let mut work = Box::pin(try_join_all(jobs.iter().map(|job| until_full(job, &stage))));
+        let mut work = Box::pin(try_join_all(jobs.iter().map(|job| run_job(job, &stage))));
         loop {
             tokio::select! {
                 result = &mut work => break result,
@@ -98,9 +98,9 @@ pub(super) async fn follow(
 
 /// Runs one job. The inner error is a full keyspace, which lets the other jobs go on. The outer
 /// error ends the import.
-async fn until_full(job: &Job<'_>, stage: &Stage) -> Result<Result<Report, Failure>, Failure> {
+async fn run_job(job: &Job<'_>, stage: &Stage) -> Result<Result<Report, Failure>, Failure> {
     let mut is_following = false;
-    match keep_going(job, stage, &mut is_following).await {
+    match run_with_retries(job, stage, &mut is_following).await {
         Err(full) if job.is_one_of_all && is_full(&full) => {
             job.printer.warn(&format!("{} {full}", job.heading()));
             if !is_following {
@@ -114,7 +114,7 @@ async fn until_full(job: &Job<'_>, stage: &Stage) -> Result<Result<Report, Failu
 
 /// Runs a job, and starts it again whenever the source fails, until the source has been failing for
 /// `job.patience`. `is_following` says whether the job has copied all keys.
-async fn keep_going(
+async fn run_with_retries(
     job: &Job<'_>,
     stage: &Stage,
     is_following: &mut bool,
@@ -124,7 +124,7 @@ async fn keep_going(
     let mut away_since = None;
     loop {
         let begun = Instant::now();
-        let why = match once(job, stage, &mut target, is_following).await {
+        let why = match run_attempt(job, stage, &mut target, is_following).await {
             Err(Trouble::Source(why)) => why,
             Err(Trouble::Final(failure)) => return Err(failure),
             Ok(report) => return Ok(report),
@@ -140,13 +140,13 @@ async fn keep_going(
             return Err(Trouble::Source(why).into());
         }
         job.printer.note(&format!("{why}; then all keys are compared again"));
-        sleep(AGAIN).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
 /// One attempt at a job: subscribes to changes, copies all keys, applies changes until Ctrl-C, and
 /// makes the last comparison.
-async fn once(
+async fn run_attempt(
     job: &Job<'_>,
     stage: &Stage,
     target: &mut Target,
@@ -159,7 +159,7 @@ async fn once(
         changes.subscribe(&link.source, job.prefix).await?;
     }
     let mut transfer = job.transfer(primaries, target, None);
-    transfer.everything(Some(&changes)).await?;
+    transfer.compare_all(Some(&changes)).await?;
     // Clears the progress line.
     transfer.progress = None;
     drop(writer);
@@ -176,9 +176,9 @@ async fn once(
     while !stage.is_ending.get() {
         tokio::select! {
             () = stage.end.notified() => {}
-            () = changes.some() => {
+            () = changes.wait_for_any() => {
                 let _writer = stage.lock_writer(job, transfer.target).await;
-                changed += transfer.apply(Some(&changes)).await? as u64;
+                changed += transfer.apply_changes(Some(&changes)).await? as u64;
                 transfer.finish().await?;
                 progress.set(changed, format!("{heading}changed in the source"));
             }
@@ -190,11 +190,11 @@ async fn once(
     let _writer = stage.lock_writer(job, transfer.target).await;
     // What was written before the writers stopped may still be on its way.
     changes.caught_up().await;
-    transfer.apply(Some(&changes)).await?;
+    transfer.apply_changes(Some(&changes)).await?;
     transfer.finish().await?;
-    transfer.everything(Some(&changes)).await?;
+    transfer.compare_all(Some(&changes)).await?;
     changes.caught_up().await;
-    transfer.apply(Some(&changes)).await?;
+    transfer.apply_changes(Some(&changes)).await?;
     transfer.finish().await?;
     Ok(transfer.report)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{report::Unfit, source::Reply, streams, transfer::is_same_time};
+use super::{report::Unfit, source::Reply, streams, transfer::is_same_ttl};
 use crate::{
     client::{AnyValue, Element, ElementsType, Hash},
     cmd::transfer::bulk_key::{ELEMENT_OVERHEAD_BYTES, memory_bytes},
@@ -178,7 +178,7 @@ fn has_same_fields(one: &[Element], other: &[Element]) -> bool {
     one.len() == other.len()
         && one.iter().zip(&other).all(|(one, other)| {
             let is_same = one.name == other.name && one.value == other.value;
-            is_same && is_same_time(ttl(one), ttl(other))
+            is_same && is_same_ttl(ttl(one), ttl(other))
         })
 }
 

@@ -13,7 +13,7 @@ use crate::{
 
 const SETTING: &str = "notify-keyspace-events";
 /// The event classes that the flag `A` stands for. The flag `E` selects the keyevent channels.
-const ALL: &str = "g$lshzxetd";
+const ALL_CLASSES: &str = "g$lshzxetd";
 /// How long restoring may take.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -122,7 +122,7 @@ async fn current(link: &mut Link) -> Result<Result<String, String>, Trouble> {
 /// Whether the source reports every change of a key by the name of the event.
 fn is_enough(setting: &str) -> bool {
     setting.contains('E')
-        && (setting.contains('A') || ALL.chars().all(|kind| setting.contains(kind)))
+        && (setting.contains('A') || ALL_CLASSES.chars().all(|kind| setting.contains(kind)))
 }
 
 #[cfg(test)]

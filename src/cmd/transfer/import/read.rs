@@ -33,7 +33,7 @@ const UNKNOWN_BYTES: usize = 64 * 1024;
 
 /// What the source has under a key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum SourceValue {
     Missing,
     /// Larder cannot hold the value, for this reason.
     Unfit(Unfit),
@@ -41,7 +41,7 @@ pub(super) enum Found {
     Value(AnyValue, Option<Instant>),
 }
 
-impl Found {
+impl SourceValue {
     /// Makes it unfit if a value or an element exceeds the cluster's limit.
     pub(super) fn check(&mut self, limit: ValueLimit) {
         if matches!(self, Self::Value(value, _) if limit.check(longest(value)).is_err()) {
@@ -59,7 +59,7 @@ impl Found {
 }
 
 /// A key with its type and its estimated size in the source.
-struct Known {
+struct SizedKey {
     key: Bytes,
     kind: &'static Kind,
     bytes: usize,
@@ -69,11 +69,11 @@ struct Known {
 #[derive(Default)]
 pub(super) struct Reading {
     /// The results that `next_found` has not returned yet.
-    found: Vec<(Bytes, Found)>,
+    found: Vec<(Bytes, SourceValue)>,
     /// Keys whose values are still to be read.
-    known: VecDeque<Known>,
+    known: VecDeque<SizedKey>,
     /// Keys whose type changed before their value was read. They start again with `TYPE`.
-    again: Vec<Bytes>,
+    retyped: Vec<Bytes>,
 }
 
 /// The state of a SCAN.
@@ -128,7 +128,7 @@ impl Link {
     /// Begins to read keys: see [`Link::next_found`].
     pub(super) async fn read(&mut self, keys: Vec<Bytes>) -> Result<Reading, Trouble> {
         let mut reading = Reading::default();
-        self.sizes(keys, &mut reading).await?;
+        self.read_sizes(keys, &mut reading).await?;
         Ok(reading)
     }
 
@@ -136,31 +136,31 @@ impl Link {
     pub(super) async fn next_found(
         &mut self,
         reading: &mut Reading,
-    ) -> Result<Vec<(Bytes, Found)>, Trouble> {
+    ) -> Result<Vec<(Bytes, SourceValue)>, Trouble> {
         while reading.found.is_empty() {
             if reading.known.is_empty() {
-                if reading.again.is_empty() {
+                if reading.retyped.is_empty() {
                     break;
                 }
-                let again = mem::take(&mut reading.again);
-                self.sizes(again, reading).await?;
+                let retyped = mem::take(&mut reading.retyped);
+                self.read_sizes(retyped, reading).await?;
                 continue;
             }
             let mut bytes = 0;
-            let fits = |one: &&Known| {
+            let fits = |one: &&SizedKey| {
                 bytes += one.bytes;
                 bytes <= CHUNK_BYTES
             };
             let count = reading.known.iter().take_while(fits).count().max(1);
             let chunk = reading.known.drain(..count).collect();
-            self.values(chunk, reading).await?;
+            self.read_values(chunk, reading).await?;
         }
         Ok(mem::take(&mut reading.found))
     }
 
     /// Reads the type and the estimated size of each key. Queues the keys that can be copied in
     /// `reading.known`, and reports the others as missing or unfit.
-    async fn sizes(&mut self, keys: Vec<Bytes>, reading: &mut Reading) -> Result<(), Trouble> {
+    async fn read_sizes(&mut self, keys: Vec<Bytes>, reading: &mut Reading) -> Result<(), Trouble> {
         for key in &keys {
             self.send(&[b"TYPE", key]);
             self.send(&[b"MEMORY", b"USAGE", key]);
@@ -176,17 +176,17 @@ impl Link {
             let bytes = size.number().and_then(|bytes| usize::try_from(bytes).ok());
             let bytes = bytes.unwrap_or(UNKNOWN_BYTES);
             match Kind::named(&name) {
-                Some(kind) => known.push(Known { key, kind, bytes }),
-                None if name == "none" => reading.found.push((key, Found::Missing)),
+                Some(kind) => known.push(SizedKey { key, kind, bytes }),
+                None if name == "none" => reading.found.push((key, SourceValue::Missing)),
                 None => {
                     let name = String::from_utf8_lossy(&name).into_owned();
-                    reading.found.push((key, Found::Unfit(Unfit::Type(name))));
+                    reading.found.push((key, SourceValue::Unfit(Unfit::Type(name))));
                 }
             }
         }
         for one in known {
             match self.too_large(&one).await? {
-                Some(why) => reading.found.push((one.key, Found::Unfit(why))),
+                Some(why) => reading.found.push((one.key, SourceValue::Unfit(why))),
                 None => reading.known.push_back(one),
             }
         }
@@ -195,7 +195,7 @@ impl Link {
 
     /// Why a value is certainly too large to be read, if it is. `MEMORY USAGE` extrapolates from a
     /// few elements, so a large collection is counted, and measured again with `SAMPLES 0`.
-    async fn too_large(&mut self, one: &Known) -> Result<Option<Unfit>, Trouble> {
+    async fn too_large(&mut self, one: &SizedKey) -> Result<Option<Unfit>, Trouble> {
         if one.bytes <= SUSPICIOUS_BYTES {
             return Ok(None);
         }
@@ -215,16 +215,20 @@ impl Link {
     }
 
     /// Reads values with their TTLs.
-    async fn values(&mut self, chunk: Vec<Known>, reading: &mut Reading) -> Result<(), Trouble> {
+    async fn read_values(
+        &mut self,
+        chunk: Vec<SizedKey>,
+        reading: &mut Reading,
+    ) -> Result<(), Trouble> {
         let before = reading.found.len();
-        for Known { key, kind, .. } in &chunk {
+        for SizedKey { key, kind, .. } in &chunk {
             self.send(&[b"MULTI"]);
             let word = |word: &&'static str| if *word == KEY { key } else { word.as_bytes() };
             self.send(&kind.read.iter().map(word).collect::<Vec<&[u8]>>());
             self.send(&[b"PTTL", key]);
             self.send(&[b"EXEC"]);
         }
-        for Known { key, kind, .. } in chunk {
+        for SizedKey { key, kind, .. } in chunk {
             for command in ["MULTI", kind.read[0], "PTTL"] {
                 if let Reply::Error(text) = self.reply().await? {
                     return Err(self.refused(command, &text));
@@ -240,16 +244,16 @@ impl Link {
             let Some(ttl) = ttl.number() else { return Err(self.unexpected("PTTL")) };
             let found = match value {
                 // PTTL replies -2 for a missing key, and -1 for a key without a TTL.
-                _ if ttl == -2 => Found::Missing,
+                _ if ttl == -2 => SourceValue::Missing,
                 None => {
-                    reading.again.push(key);
+                    reading.retyped.push(key);
                     continue;
                 }
-                Some(Err(why)) => Found::Unfit(why),
+                Some(Err(why)) => SourceValue::Unfit(why),
                 Some(Ok(value)) => {
                     let ttl = u64::try_from(ttl).ok().map(Duration::from_millis);
                     // A TTL beyond the range of `Instant` counts as none.
-                    Found::Value(value, ttl.and_then(|ttl| Instant::now().checked_add(ttl)))
+                    SourceValue::Value(value, ttl.and_then(|ttl| Instant::now().checked_add(ttl)))
                 }
             };
             reading.found.push((key, found));
@@ -259,13 +263,13 @@ impl Link {
 
     /// Reads the TTLs of hash fields, which Redis has since 7.4. A hash with such TTLs becomes
     /// elements, whose scores are the TTLs in milliseconds.
-    async fn field_ttls(&mut self, found: &mut [(Bytes, Found)]) -> Result<(), Trouble> {
+    async fn field_ttls(&mut self, found: &mut [(Bytes, SourceValue)]) -> Result<(), Trouble> {
         if !self.has_field_ttls {
             return Ok(());
         }
         let mut hashes = Vec::new();
         for (key, found) in found {
-            let Found::Value(value @ AnyValue::Hash(_), _) = found else { continue };
+            let SourceValue::Value(value @ AnyValue::Hash(_), _) = found else { continue };
             let AnyValue::Hash(hash) = &*value else { continue };
             let count = hash.len().to_string();
             let words = [&b"HPTTL"[..], key, b"FIELDS", count.as_bytes()];

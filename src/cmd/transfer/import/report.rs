@@ -102,7 +102,7 @@ pub(super) struct Report {
     /// Keys that only the source has.
     pub(super) missing: KeySample,
     /// Keys that only Larder has.
-    pub(super) only_here: KeySample,
+    pub(super) only_in_larder: KeySample,
     /// Keys that another client has written in the source meanwhile.
     pub(super) changed: KeySample,
     pub(super) unfit: BTreeMap<Unfit, KeySample>,
@@ -132,10 +132,13 @@ impl Report {
             let keys = count(self.kept.keys, "key");
             steps.push(format!("overwrites {keys} in Larder ({})", self.kept.names()));
         }
-        if self.only_here.keys > 0 {
+        if self.only_in_larder.keys > 0 {
             flags.push_str(" --delete");
-            let keys = count(self.only_here.keys, "key");
-            steps.push(format!("deletes {keys} that only Larder has ({})", self.only_here.names()));
+            let keys = count(self.only_in_larder.keys, "key");
+            steps.push(format!(
+                "deletes {keys} that only Larder has ({})",
+                self.only_in_larder.names()
+            ));
         }
         let warning = if flags.is_empty() {
             ""
@@ -175,7 +178,7 @@ impl Report {
             "deleted": self.deleted,
             "different": self.kept.json(),
             "missing": self.missing.json(),
-            "only_in_larder": self.only_here.json(),
+            "only_in_larder": self.only_in_larder.json(),
             "changed_meanwhile": self.changed.json(),
             "unfit": unfit.collect::<Vec<_>>(),
         })
@@ -190,7 +193,7 @@ impl Report {
         let others = [
             self.missing.line("missing in Larder"),
             self.kept.line("with another value in Larder"),
-            self.only_here.line("only in Larder"),
+            self.only_in_larder.line("only in Larder"),
             self.changed.line("written in the source meanwhile"),
         ];
         unfit.chain(others).flatten().collect()
@@ -232,7 +235,7 @@ mod tests {
         let copies = "the source and Larder differ; larder import copies 1 key";
         assert_eq!(report.difference().unwrap(), copies);
         let mut report = Report::default();
-        report.only_here.add(b"points");
+        report.only_in_larder.add(b"points");
         let text = report.difference().unwrap();
         assert!(text.contains("import --delete deletes 1 key that only Larder has (points)."));
         assert!(text.contains("Do not run it if your applications write to Larder"), "{text}");

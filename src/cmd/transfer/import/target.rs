@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::read::Found;
+use super::read::SourceValue;
 use crate::{
     client::{
         AnyEntry, BatchOutcome, Client, ClientError, Consistency, DeleteOptions, GetResult,
@@ -32,7 +32,7 @@ const BYTES: usize = 1024 * 1024;
 /// Requests in flight.
 const IN_FLIGHT: usize = 8;
 /// Pause before a request is sent again. The client itself has tried several times before.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The keyspace that the keys go to.
 pub(super) struct Target {
@@ -45,7 +45,7 @@ pub(super) struct Target {
     /// The number of keys deleted since the last `take_counts`.
     deleted: u64,
     /// Keys whose delete found another version. `finish` returns them for a new comparison.
-    again: Vec<Bytes>,
+    undeleted: Vec<Bytes>,
     /// Hashes of the written keys, if [`Target::remember_keys`] has enabled them.
     written: Option<HashSet<u64>>,
     /// Hashes of key and version, for the values that were found equal to the source's.
@@ -61,7 +61,7 @@ impl Target {
             bulk: Bulk::new(client, options),
             counted: BulkCounts::default(),
             deleted: 0,
-            again: Vec::new(),
+            undeleted: Vec::new(),
             written: None,
             adopted: HashSet::new(),
         }
@@ -69,14 +69,15 @@ impl Target {
 
     /// Reads one page of a scan.
     pub(super) async fn page(&self, options: &ScanOptions) -> Result<Page, Failure> {
-        self.patiently(async || self.client.scan_page(options, None).await).await
+        self.with_retries(async || self.client.scan_page(options, None).await).await
     }
 
     /// Starts to keep the hashes of the written keys, if there are several shards. A version alone
     /// is ambiguous then: in a spread keyspace, another client's key on another shard may have the
     /// same version as a written key.
     pub(super) async fn remember_keys(&mut self) -> Result<(), Failure> {
-        let are_several = self.patiently(async || self.client.has_several_shards().await).await?;
+        let are_several =
+            self.with_retries(async || self.client.has_several_shards().await).await?;
         self.written = are_several.then(HashSet::new);
         Ok(())
     }
@@ -101,9 +102,9 @@ impl Target {
 
     /// Reads these keys from Larder, in order. The source's values only serve to estimate the size
     /// of each request. `with_field_ttls` reads each hash again, with the TTLs of its fields.
-    pub(super) async fn look(
+    pub(super) async fn read_entries(
         &mut self,
-        keys: &[(Bytes, Found)],
+        keys: &[(Bytes, SourceValue)],
         with_field_ttls: bool,
     ) -> Result<Vec<Option<AnyEntry>>, Failure> {
         if keys.iter().any(|(key, _)| self.bulk.is_busy(key)) {
@@ -113,7 +114,7 @@ impl Target {
         let mut left = keys;
         while !left.is_empty() {
             let mut bytes = 0;
-            let fits = |(_, found): &&(Bytes, Found)| {
+            let fits = |(_, found): &&(Bytes, SourceValue)| {
                 bytes += found.bytes();
                 bytes <= BYTES
             };
@@ -121,7 +122,7 @@ impl Target {
             let (now, later) = left.split_at(count);
             left = later;
             let gets = || now.iter().map(|(key, _)| Operation::get(key.clone())).collect();
-            let answer = self.patiently(async || self.client.batch(gets()).await).await?;
+            let answer = self.with_retries(async || self.client.batch(gets()).await).await?;
             let reads = now.iter().zip(answer.results).map(async |((key, _), result)| {
                 let read = async || self.client.get_any(key.clone(), Consistency::default()).await;
                 match result {
@@ -130,7 +131,7 @@ impl Target {
                     }
                     // Read the key alone: it is a collection, or needs field TTLs, or the values in
                     // Larder are too large for one reply.
-                    _ => self.patiently(read).await,
+                    _ => self.with_retries(read).await,
                 }
             });
             found.extend(stream::iter(reads).buffered(IN_FLIGHT).try_collect::<Vec<_>>().await?);
@@ -149,7 +150,7 @@ impl Target {
         if self.bulk.full().is_empty() { Ok(()) } else { self.finish().await.map(drop) }
     }
 
-    /// Deletes these versions of keys that [`Target::look`] has returned.
+    /// Deletes these versions of keys that [`Target::read_entries`] has returned.
     pub(super) async fn delete(&mut self, keys: Vec<(Bytes, u64)>) -> Result<(), Failure> {
         for keys in keys.chunks(OPERATIONS) {
             let delete = |(key, version): &(Bytes, u64)| Operation::Delete {
@@ -169,11 +170,11 @@ impl Target {
                 }
                 Ok(gone)
             };
-            let gone = self.patiently(attempt).await?;
+            let gone = self.with_retries(attempt).await?;
             for ((key, _), is_gone) in keys.iter().zip(gone) {
                 match is_gone {
                     true => self.deleted += 1,
-                    false => self.again.push(key.clone()),
+                    false => self.undeleted.push(key.clone()),
                 }
             }
         }
@@ -186,7 +187,7 @@ impl Target {
         self.bulk.settle().await.map_err(stopped)?;
         match self.bulk.full().get(&self.keyspace) {
             Some(full) => Err(stopped(full.cause.clone())),
-            None => Ok(mem::take(&mut self.again)),
+            None => Ok(mem::take(&mut self.undeleted)),
         }
     }
 
@@ -214,7 +215,7 @@ impl Target {
 
     /// Retries an idempotent call for up to `patience`, while the cluster is unavailable or the
     /// outcome is unknown.
-    async fn patiently<T>(
+    async fn with_retries<T>(
         &self,
         mut call: impl AsyncFnMut() -> Result<T, ClientError>,
     ) -> Result<T, Failure> {
@@ -223,9 +224,9 @@ impl Target {
             match call().await {
                 Err(error)
                     if (error.is_outcome_unknown() || error.is_unavailable())
-                        && Instant::now() + AGAIN < until =>
+                        && Instant::now() + RETRY_PAUSE < until =>
                 {
-                    sleep(AGAIN).await;
+                    sleep(RETRY_PAUSE).await;
                 }
                 result => return result.map_err(stopped),
             }

@@ -1,7 +1,7 @@
 //! Compares the source with Larder, and copies what differs.
 //!
 //! A full comparison scans each primary, and then, if the rules need it, scans Larder for keys that
-//! the source lacks. `settle` handles each page of keys: it reads both sides, and writes or
+//! the source lacks. `reconcile` handles each page of keys: it reads both sides, and writes or
 //! deletes as `decide` says.
 //!
 //! # Invariants
@@ -20,7 +20,7 @@ use super::{
     forecast::Forecast,
     kinds::is_same,
     primaries::Primaries,
-    read::{Cursor, Found},
+    read::{Cursor, SourceValue},
     report::{Report, Unfit},
     source::Trouble,
     target::Target,
@@ -70,9 +70,9 @@ enum Cause {
     /// The source has reported a change of the key.
     Changed,
     /// The scan of Larder has returned the key, and the source does not have it.
-    OnlyHere,
+    OnlyInLarder,
     /// A delete in Larder found another version of the key.
-    Again,
+    DeleteFailed,
 }
 
 /// An import in progress.
@@ -97,23 +97,23 @@ enum Change {
 
 impl Transfer<'_> {
     /// Compares all keys, and begins a new report. Applies `changes` of the source meanwhile.
-    pub(super) async fn everything(&mut self, changes: Option<&Changes>) -> Result<(), Trouble> {
+    pub(super) async fn compare_all(&mut self, changes: Option<&Changes>) -> Result<(), Trouble> {
         let total = self.primaries.count_keys().await?.filter(|_| self.prefix.is_empty());
         self.progress = Some(Progress::new(self.printer, Unit::Keys, total, 0));
         self.report = Report::default();
         let mut done = 0;
         for primary in 0..self.primaries.links.len() {
-            self.all_of(primary, &mut done, changes).await?;
+            self.compare_primary(primary, &mut done, changes).await?;
         }
         if self.rules.delete || self.rules.follow || self.rules.is_comparison {
-            self.only_here(changes).await?;
+            self.only_in_larder(changes).await?;
         }
         self.finish().await?;
         self.primaries.check().await
     }
 
     /// Compares the keys of one primary, and adds their number to `done`.
-    async fn all_of(
+    async fn compare_primary(
         &mut self,
         primary: usize,
         done: &mut u64,
@@ -128,23 +128,26 @@ impl Transfer<'_> {
                 keys.sort_unstable();
                 keys.dedup();
                 *done += keys.len() as u64;
-                self.settle(mem::take(&mut keys), Cause::Listed).await?;
+                self.reconcile(mem::take(&mut keys), Cause::Listed).await?;
                 if let Some(progress) = &mut self.progress {
                     progress.set(*done, format!("{} equal", self.report.same));
                 }
             }
-            self.apply(changes).await?;
+            self.apply_changes(changes).await?;
             self.primaries.keep_alive().await?;
         }
         Ok(())
     }
 
     /// Applies the changes that the source has reported. Returns their number.
-    pub(super) async fn apply(&mut self, changes: Option<&Changes>) -> Result<usize, Trouble> {
+    pub(super) async fn apply_changes(
+        &mut self,
+        changes: Option<&Changes>,
+    ) -> Result<usize, Trouble> {
         let Some(changes) = changes else { return Ok(0) };
         let keys = changes.take()?;
         for keys in keys.chunks(PAGE) {
-            self.settle(keys.to_vec(), Cause::Changed).await?;
+            self.reconcile(keys.to_vec(), Cause::Changed).await?;
         }
         Ok(keys.len())
     }
@@ -152,11 +155,11 @@ impl Transfer<'_> {
     /// Waits until everything is written.
     pub(super) async fn finish(&mut self) -> Result<(), Trouble> {
         loop {
-            let again = self.target.finish().await?;
-            if again.is_empty() {
+            let undeleted = self.target.finish().await?;
+            if undeleted.is_empty() {
                 break;
             }
-            self.settle(again, Cause::Again).await?;
+            self.reconcile(undeleted, Cause::DeleteFailed).await?;
         }
         self.collect_results();
         Ok(())
@@ -174,7 +177,7 @@ impl Transfer<'_> {
     }
 
     /// Scans Larder for keys that the source does not have, and deletes or reports them.
-    async fn only_here(&mut self, changes: Option<&Changes>) -> Result<(), Trouble> {
+    async fn only_in_larder(&mut self, changes: Option<&Changes>) -> Result<(), Trouble> {
         let mut options = ScanOptions {
             prefix: Bytes::copy_from_slice(self.prefix),
             keys_only: true,
@@ -187,13 +190,13 @@ impl Transfer<'_> {
             options.start_after = last.key.clone();
             let keys = page.entries.into_iter().map(|entry| entry.key).collect();
             let gone = self.primaries.missing(keys).await?;
-            self.settle(gone, Cause::OnlyHere).await?;
-            self.apply(changes).await?;
+            self.reconcile(gone, Cause::OnlyInLarder).await?;
+            self.apply_changes(changes).await?;
         }
     }
 
     /// Makes keys in Larder as they are in the source, as far as the rules allow.
-    async fn settle(&mut self, keys: Vec<Bytes>, cause: Cause) -> Result<(), Trouble> {
+    async fn reconcile(&mut self, keys: Vec<Bytes>, cause: Cause) -> Result<(), Trouble> {
         for (primary, keys) in self.primaries.split(keys).into_iter().enumerate() {
             let mut reading = self.primaries.links[primary].read(keys).await?;
             loop {
@@ -208,7 +211,7 @@ impl Transfer<'_> {
                     found.iter().for_each(|(key, found)| self.count(key, found));
                 }
                 if self.forecast.is_none() {
-                    self.settle_found(found, has_field_ttls, cause).await?;
+                    self.reconcile_found(found, has_field_ttls, cause).await?;
                 }
             }
         }
@@ -216,18 +219,18 @@ impl Transfer<'_> {
     }
 
     /// Reads the same keys from Larder, and writes or deletes those that differ from `found`.
-    async fn settle_found(
+    async fn reconcile_found(
         &mut self,
-        found: Vec<(Bytes, Found)>,
+        found: Vec<(Bytes, SourceValue)>,
         has_field_ttls: bool,
         cause: Cause,
     ) -> Result<(), Trouble> {
-        let stored = self.target.look(&found, has_field_ttls).await?;
+        let stored = self.target.read_entries(&found, has_field_ttls).await?;
         let (mut writes, mut deletes) = (Vec::new(), Vec::new());
         for ((key, found), stored) in found.into_iter().zip(stored) {
             let Some(change) = self.decide(&key, found, stored.as_ref(), cause) else { continue };
             let ttl = stored.and_then(|stored| stored.ttl);
-            if cause == Cause::Changed && !is_ending(ttl) {
+            if cause == Cause::Changed && !expires_soon(ttl) {
                 self.report.changed.add(&key);
             }
             match change {
@@ -240,11 +243,11 @@ impl Transfer<'_> {
     }
 
     /// Counts a key of the source in the report, as fitting or unfit, and in a dry run's forecast.
-    fn count(&mut self, key: &[u8], found: &Found) {
+    fn count(&mut self, key: &[u8], found: &SourceValue) {
         let why = match found {
-            Found::Missing => return,
-            Found::Unfit(why) => why.clone(),
-            Found::Value(value, expires) => {
+            SourceValue::Missing => return,
+            SourceValue::Unfit(why) => why.clone(),
+            SourceValue::Value(value, expires) => {
                 let size = size(value);
                 match self.forecast.as_mut().map(|all| all.add(key, size, expires.is_some())) {
                     Some(Err(why)) => Unfit::Refused(why),
@@ -260,27 +263,27 @@ impl Transfer<'_> {
     fn decide(
         &mut self,
         key: &Bytes,
-        found: Found,
+        found: SourceValue,
         stored: Option<&AnyEntry>,
         cause: Cause,
     ) -> Option<Change> {
         let Rules { is_comparison, replace, .. } = self.rules;
         let (value, expires) = match (found, stored) {
-            (Found::Value(value, expires), _) => (value, expires),
-            (Found::Missing | Found::Unfit(_), None) => return None,
-            (Found::Missing | Found::Unfit(_), Some(here)) => {
+            (SourceValue::Value(value, expires), _) => (value, expires),
+            (SourceValue::Missing | SourceValue::Unfit(_), None) => return None,
+            (SourceValue::Missing | SourceValue::Unfit(_), Some(here)) => {
                 if self.may_delete(cause, key, here.version) {
                     return Some(Change::Delete(key.clone(), here.version));
                 }
-                if cause == Cause::OnlyHere && !is_ending(here.ttl) {
-                    self.report.only_here.add(key);
+                if cause == Cause::OnlyInLarder && !expires_soon(here.ttl) {
+                    self.report.only_in_larder.add(key);
                 }
                 return None;
             }
         };
         let left = expires.map(|expires| expires.saturating_duration_since(Instant::now()));
         match stored {
-            Some(here) if is_same(&value, &here.value) && is_same_time(left, here.ttl) => {
+            Some(here) if is_same(&value, &here.value) && is_same_ttl(left, here.ttl) => {
                 self.report.same += u64::from(cause != Cause::Changed);
                 if self.rules.follow {
                     self.target.adopt(key, here.version);
@@ -292,7 +295,7 @@ impl Transfer<'_> {
                 None
             }
             None if is_comparison => {
-                if !is_ending(left) {
+                if !expires_soon(left) {
                     self.report.missing.add(key);
                 }
                 None
@@ -310,19 +313,19 @@ impl Transfer<'_> {
         !is_comparison
             && match cause {
                 Cause::Changed => true,
-                Cause::OnlyHere if delete => true,
+                Cause::OnlyInLarder if delete => true,
                 _ => follow && self.target.is_copy(key, version),
             }
     }
 }
 
 /// Whether a TTL is so short that the key may have expired on the other side.
-fn is_ending(ttl: Option<Duration>) -> bool {
+fn expires_soon(ttl: Option<Duration>) -> bool {
     ttl.is_some_and(|ttl| ttl <= TOLERANCE)
 }
 
 /// Whether two TTLs are equal within the tolerance.
-pub(super) fn is_same_time(one: Option<Duration>, other: Option<Duration>) -> bool {
+pub(super) fn is_same_ttl(one: Option<Duration>, other: Option<Duration>) -> bool {
     match (one, other) {
         (None, None) => true,
         (Some(one), Some(other)) => one.abs_diff(other) <= TOLERANCE + one / TOLERANCE_PART,
@@ -338,7 +341,7 @@ mod tests {
     fn times_may_differ_by_what_two_clocks_do() {
         let same = |one, other| {
             let time = |seconds: Option<u64>| seconds.map(Duration::from_secs);
-            is_same_time(time(one), time(other))
+            is_same_ttl(time(one), time(other))
         };
         assert!(same(None, None) && same(Some(1), Some(3)) && same(Some(1000), Some(1020)));
         assert!(!same(None, Some(1)) && !same(Some(10), Some(20)) && !same(Some(1000), Some(1030)));

@@ -12,7 +12,10 @@ use super::{
 
 fn set_mark(dir: &Path, change: impl FnOnce(&mut mark::MarkRecord)) {
     let owner = Owner { incarnation: INCARNATION, group: 0 };
-    Marker::open(&layout::mark(dir), owner, Arc::new(FileSyncer)).unwrap().strict(change).unwrap();
+    Marker::open(&layout::mark(dir), owner, Arc::new(FileSyncer))
+        .unwrap()
+        .change_durably(change)
+        .unwrap();
 }
 
 /// The segment files in order, with the place of each record.

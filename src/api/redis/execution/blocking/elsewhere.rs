@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{many_keys::ManyKeys, poll::PollResult};
+use super::{many_keys::SoloPop, poll::PollResult};
 use crate::{
     admission::{WorkBudget, run_with_restarts},
     api::redis::{
@@ -81,7 +81,7 @@ impl Routable for PollAttempt<'_> {
 
     async fn run_here(&mut self) -> Result<Option<PollResult>> {
         let Self { wait, ticket, consistency, .. } = *self;
-        let found = self.client.take_in_turn(wait, ticket, consistency, self.work).await;
+        let found = self.client.poll_keys(wait, ticket, consistency, self.work).await;
         // The keyspace was spread while the client waited.
         if found.as_ref().is_err_and(|error| error.apart().is_some()) {
             common_slot(wait.keys.iter().map(|key| &key[..]))?;
@@ -118,7 +118,7 @@ impl Client {
         run_anywhere(NoteEnds { client: self, wait }).await
     }
 
-    /// As [`Self::take_in_turn`], on the shard that has the keys.
+    /// As [`Self::poll_keys`], on the shard that has the keys.
     pub(crate) async fn take_anywhere(
         &mut self,
         wait: &Wait,
@@ -142,10 +142,10 @@ impl Client {
         let Run::Waiting(begin) = command.run_for(words) else { return Err(unknown()) };
         let wait = begin(words).map_err(|_| unknown())?;
         if let Aim::Take(take, _) = &wait.aim {
-            let pop = Arc::new(ManyKeys::of_request(&wait, take, &asked));
+            let pop = Arc::new(SoloPop::of_request(&wait, take, &asked));
             return Ok((None, Box::pin(pop.pop_here(self, work)).await?));
         }
-        let mut wait = wait.of_command(words.clone());
+        let mut wait = wait.with_command(words.clone());
         if asked.notes_ends {
             self.note_ends(&mut wait).await?;
             return Ok((None, encode(wait.after())));
@@ -160,7 +160,7 @@ impl Client {
         let consistency = consistency_of(asked.freshness);
         let found = run_with_restarts!(
             work,
-            self.take_in_turn(&wait, Some(&ticket), consistency, work).await,
+            self.poll_keys(&wait, Some(&ticket), consistency, work).await,
             self.wait_for_turn(work, None).await
         )?;
         Ok((found.map(|found| found.reply), Vec::new()))

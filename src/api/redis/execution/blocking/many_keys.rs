@@ -29,7 +29,12 @@ use crate::{
 
 /// Whether a pop stops at this key: the key has more elements than the `older` ones that earlier
 /// clients wait for, or it has the wrong type in the client's first poll (`is_new`).
-pub(super) fn ends_at(found: &Versioned, wanted: ValueType, older: usize, is_new: bool) -> bool {
+pub(super) fn pop_stops_at(
+    found: &Versioned,
+    wanted: ValueType,
+    older: usize,
+    is_new: bool,
+) -> bool {
     // A key that gets another type while the client is blocked is skipped.
     if found.value_type == wanted { count_of(found) > older } else { is_new }
 }
@@ -39,7 +44,7 @@ pub(super) fn count_of(found: &Versioned) -> usize {
 }
 
 /// One attempt to pop.
-pub(super) struct ManyKeys {
+pub(super) struct SoloPop {
     keys: Vec<Bytes>,
     value_type: ValueType,
     take: Take,
@@ -49,7 +54,7 @@ pub(super) struct ManyKeys {
     is_new: bool,
 }
 
-impl ManyKeys {
+impl SoloPop {
     pub(super) fn new(wait: &Wait, take: &Take, ticket: Option<&Ticket>) -> Self {
         let older = |key: &Bytes| ticket.map_or(0, |ticket| ticket.position(key));
         Self {
@@ -90,7 +95,7 @@ impl ManyKeys {
         let value_type = self.value_type;
         for (key, older) in self.keys.iter().zip(&self.older) {
             let found = txn.get(key)?;
-            if !found.is_some_and(|found| ends_at(&found, value_type, *older, self.is_new)) {
+            if !found.is_some_and(|found| pop_stops_at(&found, value_type, *older, self.is_new)) {
                 continue;
             }
             let take = Operation::Take { key: key.clone(), value_type, take: self.take.clone() };
@@ -146,7 +151,7 @@ impl ManyKeys {
 
 /// A pop with its client. The result has the words of [`ManyKeys::run`].
 struct RoutedPop<'a> {
-    pop: &'a Arc<ManyKeys>,
+    pop: &'a Arc<SoloPop>,
     client: &'a mut Client,
     /// The words that the client has sent.
     command: &'a [Bytes],

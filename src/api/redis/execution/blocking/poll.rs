@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     guards::{Guards, MAX_GUARDED_KEYS},
-    many_keys::{ManyKeys, count_of, ends_at},
+    many_keys::{SoloPop, count_of, pop_stops_at},
     taken::{Taken, Taking, Writer},
 };
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     api::redis::{
         execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
         node::{costs::CostClass, wait_queues::Ticket},
-        planning::wait::{After, Aim, Newer, Wait},
+        planning::wait::{After, Aim, StreamRead, Wait},
         protocol::reply::Reply,
         session::{caller::ReadModifyWrite, client::Client},
         values::{group_reads::GroupRead, stream_entries::last},
@@ -132,7 +132,7 @@ impl Client {
     /// Takes elements of the first key that has more than older clients wait for, or reads entries.
     /// `None` if there are none. A client without a ticket does not queue. If `work` must wait,
     /// nothing was taken.
-    pub(crate) async fn take_in_turn(
+    pub(crate) async fn poll_keys(
         &mut self,
         wait: &Wait,
         ticket: Option<&Ticket>,
@@ -152,7 +152,7 @@ impl Client {
         loop {
             let popped = match self.pop_first(wait, take, ticket, consistency).await {
                 Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
-                    Box::pin(self.pop_among_many(wait, take, ticket)).await
+                    Box::pin(self.pop_solo(wait, take, ticket)).await
                 }
                 popped => popped,
             };
@@ -204,11 +204,11 @@ impl Client {
         for (index, (key, head)) in wait.keys.iter().zip(&heads).enumerate() {
             let Some(found) = head else { continue };
             let older = ticket.map_or(0, |ticket| ticket.position(key));
-            if !ends_at(found, wait.value_type, older, is_new) {
+            if !pop_stops_at(found, wait.value_type, older, is_new) {
                 continue;
             }
             if MAX_GUARDED_KEYS.reached_if(index > MAX_GUARDED_KEYS.get()) {
-                match self.pop_among_many(wait, take, ticket).await {
+                match self.pop_solo(wait, take, ticket).await {
                     // A shard of release 0.4 checks only the first keys.
                     Err(Error::Unimplemented(_)) => {}
                     popped => return popped,
@@ -284,13 +284,8 @@ impl Client {
     }
 
     /// Pops in a transaction, which reads all keys again.
-    async fn pop_among_many(
-        &mut self,
-        wait: &Wait,
-        take: &Take,
-        ticket: Option<&Ticket>,
-    ) -> Result<Pop> {
-        let pop = Arc::new(ManyKeys::new(wait, take, ticket));
+    async fn pop_solo(&mut self, wait: &Wait, take: &Take, ticket: Option<&Ticket>) -> Result<Pop> {
+        let pop = Arc::new(SoloPop::new(wait, take, ticket));
         let taking = pop.pop(self.detached(), wait.command.clone(), self.writer()).boxed();
         let Some(taken) = Taking(Some(taking)).await? else { return Ok(Pop::Nothing) };
         self.wrote(taken.revision);
@@ -301,7 +296,7 @@ impl Client {
     async fn read(
         &self,
         keys: &[Bytes],
-        newer: &Newer,
+        newer: &StreamRead,
         ticket: Option<&Ticket>,
         consistency: Consistency,
         work: &mut WorkBudget,

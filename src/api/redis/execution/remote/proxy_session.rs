@@ -23,7 +23,7 @@ use crate::{
         session::{
             caller::ReadModifyWrite,
             client::{Client, ReadIndex},
-            logged::{RemoteCaller, in_turns},
+            logged::{RemoteCaller, flatten_messages},
         },
     },
     error::{Error, Rejection, Result},
@@ -108,7 +108,7 @@ pub(crate) async fn run(
         reply: reply.map(encode).unwrap_or_default(),
         needed_bytes: 0,
         logged: Bytes::new(),
-        messages: in_turns(caller.map(|one| one.messages.into_inner()).unwrap_or_default()),
+        messages: flatten_messages(caller.map(|one| one.messages.into_inner()).unwrap_or_default()),
         revision: client.written(),
         written: client.written_keys.take().unwrap_or_default(),
         script_calls: client.script_calls.take().unwrap_or_default(),

@@ -21,7 +21,7 @@ const MAX_BYTES: usize = 256 * 1024;
 /// What a key takes besides its bytes.
 const KEY_BYTES: usize = 96;
 /// The Pub/Sub channel on which RESP2 clients get invalidations.
-pub(crate) const CHANNEL: &[u8] = b"__redis__:invalidate";
+pub(crate) const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// What waits for one client.
 pub(crate) struct Invalidations {
@@ -135,7 +135,8 @@ impl Invalidations {
             messages.extend(lost.map(Reply::Push));
             messages.extend(keys.map(|keys| Reply::Push(vec![Reply::bulk("invalidate"), keys])));
         } else if is_subscriber {
-            let message = |keys| vec![Reply::bulk("message"), Reply::bulk(CHANNEL), keys];
+            let message =
+                |keys| vec![Reply::bulk("message"), Reply::bulk(INVALIDATION_CHANNEL), keys];
             messages.extend(keys.map(|keys| Reply::Push(message(keys))));
         }
         messages

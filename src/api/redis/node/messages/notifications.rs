@@ -131,7 +131,7 @@ impl Notifications {
         let mut is_running = turn.map_err(|_| not_yet())?;
         if !*is_running {
             if !self.frontend.has_common_change_order() {
-                let mut apart = Apart::new(self, WatchStarts::default());
+                let mut apart = PerDatabaseWatches::new(self, WatchStarts::default());
                 apart.add(timeout.min(SHARD_PATIENCE)).await;
                 tokio::spawn(apart.run());
             } else {
@@ -166,7 +166,7 @@ impl Notifications {
 
     /// Returns true, after calling `end`, if no client needs the notifications any more. A client
     /// that begins meanwhile waits for the lock.
-    async fn have_ended(&self, end: impl FnOnce()) -> bool {
+    async fn end_if_unused(&self, end: impl FnOnce()) -> bool {
         let mut is_running = self.is_running.lock().await;
         *is_running = self.has_listeners() || Arc::strong_count(&self.waiters) > 1;
         if !*is_running {
@@ -208,7 +208,7 @@ fn not_yet() -> Error {
 }
 
 /// One watch for each database, for a cluster with several shards.
-struct Apart {
+struct PerDatabaseWatches {
     shared: Arc<Notifications>,
     /// The task of each database, by its number. It ends when the database is dropped.
     tasks: BTreeMap<u32, JoinHandle<()>>,
@@ -216,7 +216,7 @@ struct Apart {
     starts: WatchStarts,
 }
 
-impl Apart {
+impl PerDatabaseWatches {
     fn new(shared: &Arc<Notifications>, starts: WatchStarts) -> Self {
         Self { shared: Arc::clone(shared), tasks: BTreeMap::new(), starts }
     }
@@ -271,7 +271,7 @@ impl Apart {
                 let databases: Vec<_> = self.tasks.keys().copied().collect();
                 self.shared.tracking.lose(&databases, PartitionSet::ALL);
             };
-            if self.shared.have_ended(end).await {
+            if self.shared.end_if_unused(end).await {
                 return;
             }
             self.add(SHARD_PATIENCE).await;
@@ -338,13 +338,13 @@ impl Notifier {
                     self.numbers.keys().copied(),
                     self.watch.position(),
                 );
-                let mut apart = Apart::new(&self.shared, starts);
+                let mut apart = PerDatabaseWatches::new(&self.shared, starts);
                 apart.add(Ctx::DEFAULT_TIMEOUT).await;
                 drop(self);
                 return apart.run().await;
             }
             let has_dropped = !self.notify_next().await;
-            if self.shared.have_ended(|| self.lose()).await {
+            if self.shared.end_if_unused(|| self.lose()).await {
                 return;
             }
             if has_dropped || self.looked_at.0.elapsed() >= DATABASES_PAUSE {

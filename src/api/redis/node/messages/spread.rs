@@ -12,7 +12,7 @@ use tokio::{sync::watch, time::interval};
 
 use super::notifications::{Notifications, SHARD_PATIENCE};
 use crate::{
-    service::{Ctx, Followed, PartitionFollower},
+    service::{Ctx, PartitionUpdate, PartitionWatcher},
     state::{PartitionSet, Position, partition},
 };
 
@@ -73,7 +73,7 @@ impl Demand {
 pub(super) struct SpreadNotifier {
     shared: Arc<Notifications>,
     database: u32,
-    follower: PartitionFollower,
+    follower: PartitionWatcher,
     /// The partitions that blocked clients need.
     awaited: PartitionSet,
     /// The partitions whose changes arrive now.
@@ -95,7 +95,7 @@ impl SpreadNotifier {
         let mut new = Self {
             shared: Arc::clone(shared),
             database,
-            follower: PartitionFollower::new(Arc::clone(&shared.frontend), keyspace, ctx),
+            follower: PartitionWatcher::new(Arc::clone(&shared.frontend), keyspace, ctx),
             awaited: shared.wait_queues.partitions(database),
             arriving: PartitionSet::EMPTY,
         };
@@ -144,8 +144,8 @@ impl SpreadNotifier {
         self.follower.follow(wanted, after);
     }
 
-    fn notify(&mut self, followed: Followed) {
-        let Followed { partitions, changes, is_remote, position, has_missed } = followed;
+    fn notify(&mut self, followed: PartitionUpdate) {
+        let PartitionUpdate { partitions, changes, is_remote, position, has_missed } = followed;
         let (shared, database) = (&self.shared, self.database);
         if has_missed {
             shared.channels.lose_notifications(&[database]);

@@ -54,15 +54,15 @@ type Topic = (Kind, Bytes);
 
 /// The subscriptions on this node as the others must know them, and those on the others.
 pub(crate) struct Subscriptions {
-    own: Mutex<Own>,
+    own: Mutex<LocalSubscriptions>,
     /// The number of this node's last change.
     last: watch::Sender<u64>,
     /// By the id of the member.
-    others: Mutex<BTreeMap<u64, Told>>,
+    others: Mutex<BTreeMap<u64, PeerSubscriptions>>,
 }
 
 /// The subscriptions on this node.
-struct Own {
+struct LocalSubscriptions {
     /// A random id of this numbering of changes. A member that has another one needs all counts.
     start: u64,
     /// For each topic: the number of its last change, and its count of subscribers.
@@ -74,7 +74,7 @@ struct Own {
 }
 
 /// The subscriber counts of another member.
-struct Told {
+struct PeerSubscriptions {
     /// When its last message arrived.
     at: Instant,
     /// The id of its numbering.
@@ -87,14 +87,14 @@ struct Told {
 
 /// How far a member knows this node's changes: up to `last` in the numbering `start`.
 #[derive(Clone, Copy, Default)]
-struct Known {
+struct PeerProgress {
     start: u64,
     last: u64,
     /// When to send the next message; `None` for at once.
     next: Option<Instant>,
 }
 
-impl Own {
+impl LocalSubscriptions {
     fn new() -> Self {
         let (topics, by_change) = Default::default();
         Self { start: rand::random(), topics, by_change, ended: 0 }
@@ -111,7 +111,7 @@ impl Own {
     }
 
     /// The message with the changes that a member lacks, and the number of the last change in it.
-    fn news(&self, known: Known, last: u64) -> (Vec<Bytes>, u64) {
+    fn news(&self, known: PeerProgress, last: u64) -> (Vec<Bytes>, u64) {
         let after = if known.start == self.start { known.last } else { 0 };
         let (mut words, mut bytes, mut until) = (Vec::new(), 0, last);
         for (change, topic) in self.by_change.range(after + 1..) {
@@ -130,8 +130,8 @@ impl Own {
     }
 }
 
-impl Told {
-    fn counts(&self) -> bool {
+impl PeerSubscriptions {
+    fn is_fresh(&self) -> bool {
         self.at.elapsed() < SILENCE
     }
 
@@ -155,7 +155,7 @@ impl Told {
 
 impl Subscriptions {
     pub(crate) fn new() -> Arc<Self> {
-        let (own, others) = (Mutex::new(Own::new()), Mutex::default());
+        let (own, others) = (Mutex::new(LocalSubscriptions::new()), Mutex::default());
         Arc::new(Self { own, last: watch::Sender::new(0), others })
     }
 
@@ -166,7 +166,7 @@ impl Subscriptions {
         own.set((kind, name.clone()), count, last);
         if own.ended > MAX_ENDED + own.topics.len() / 2 {
             // Restart the numbering without the ended topics. The members then get all counts.
-            let before = std::mem::replace(&mut *own, Own::new());
+            let before = std::mem::replace(&mut *own, LocalSubscriptions::new());
             for (topic, (_, count)) in before.topics.into_iter().filter(|(_, (_, n))| *n > 0) {
                 last += 1;
                 own.set(topic, count, last);
@@ -182,10 +182,10 @@ impl Subscriptions {
         let [start, after, last, topics @ ..] = words else { return None };
         let (start, after, last) = (parse(start)?, parse(after)?, parse(last)?);
         let mut others = self.others.lock();
-        others.retain(|_, told| told.counts());
+        others.retain(|_, told| told.is_fresh());
         if after == 0 {
             let (at, channels, patterns) = (Instant::now(), BTreeMap::new(), BTreeMap::new());
-            others.insert(from, Told { at, start, last: 0, channels, patterns });
+            others.insert(from, PeerSubscriptions { at, start, last: 0, channels, patterns });
         }
         let told = others.get_mut(&from).filter(|told| (told.start, told.last) == (start, after));
         let Some(told) = told else { return Some(0) };
@@ -197,8 +197,8 @@ impl Subscriptions {
         Some(last)
     }
 
-    fn sum(&self, count: impl Fn(&Told) -> usize) -> usize {
-        self.others.lock().values().filter(|told| told.counts()).map(count).sum()
+    fn sum(&self, count: impl Fn(&PeerSubscriptions) -> usize) -> usize {
+        self.others.lock().values().filter(|told| told.is_fresh()).map(count).sum()
     }
 
     /// How many subscribers on other members get a message on a channel.
@@ -215,14 +215,14 @@ impl Subscriptions {
     /// How many subscribers a channel has on the chosen members, without those to patterns.
     pub(crate) fn subscribers(&self, channel: &[u8], members: impl Fn(u64) -> bool) -> usize {
         let others = self.others.lock();
-        let chosen = others.iter().filter(|(member, told)| members(**member) && told.counts());
+        let chosen = others.iter().filter(|(member, told)| members(**member) && told.is_fresh());
         chosen.filter_map(|(_, told)| told.channels.get(channel)).sum()
     }
 
     /// The names of all channels or patterns with subscribers on other members.
     pub(crate) fn names(&self, kind: Kind) -> BTreeSet<Bytes> {
         let others = self.others.lock();
-        let told = others.values().filter(|told| told.counts());
+        let told = others.values().filter(|told| told.is_fresh());
         match kind {
             Kind::Channel => told.flat_map(|told| told.channels.keys().cloned()).collect(),
             Kind::Pattern => told.flat_map(|told| told.patterns.keys().cloned()).collect(),
@@ -232,7 +232,8 @@ impl Subscriptions {
     /// Sends this node's changes to the other members, for ever. Each has at most one call in
     /// flight.
     pub(crate) async fn tell(&self, cluster: &dyn ClusterView) {
-        let (mut known, mut calls) = (BTreeMap::<u64, Known>::new(), FuturesUnordered::new());
+        let (mut known, mut calls) =
+            (BTreeMap::<u64, PeerProgress>::new(), FuturesUnordered::new());
         let mut busy = BTreeSet::new();
         let mut changes = self.last.subscribe();
         loop {
@@ -266,8 +267,8 @@ impl Subscriptions {
         &self,
         cluster: &dyn ClusterView,
         member: NodeRef,
-        known: Known,
-    ) -> (u64, Known) {
+        known: PeerProgress,
+    ) -> (u64, PeerProgress) {
         let (start, (words, until)) = {
             let own = self.own.lock();
             (own.start, own.news(known, *self.last.borrow()))
@@ -275,14 +276,14 @@ impl Subscriptions {
         let next = Some(Instant::now() + HEARTBEAT);
         let known = match told(cluster.ask_redis(&member, words, TIMEOUT).await) {
             // It has started again, or is behind.
-            Ok(last) if last < until => Known { start, last: 0, next: None },
-            Ok(last) if last < *self.last.borrow() => Known { start, last, next: None },
-            Ok(last) => Known { start, last, next },
+            Ok(last) if last < until => PeerProgress { start, last: 0, next: None },
+            Ok(last) if last < *self.last.borrow() => PeerProgress { start, last, next: None },
+            Ok(last) => PeerProgress { start, last, next },
             // It is dead, or has an earlier release.
             Err(error) => {
                 tracing::debug!(%member, %error, "a member does not know of this node's \
                     subscribers");
-                Known { next, ..Known::default() }
+                PeerProgress { next, ..PeerProgress::default() }
             }
         };
         (member.id, known)
@@ -300,12 +301,12 @@ mod tests {
     use super::*;
 
     /// Tells another member all news. Returns how many messages that took.
-    fn tell(from: &Subscriptions, to: &Subscriptions, known: &mut Known) -> usize {
+    fn tell(from: &Subscriptions, to: &Subscriptions, known: &mut PeerProgress) -> usize {
         for messages in 1.. {
             let own = from.own.lock();
             let (words, until) = own.news(*known, *from.last.borrow());
             let last = to.hear(7, &words[1..]).unwrap();
-            *known = Known { start: own.start, last, next: None };
+            *known = PeerProgress { start: own.start, last, next: None };
             if last == until && last == *from.last.borrow() {
                 return messages;
             }
@@ -316,7 +317,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn members_know_each_others_subscribers() {
         let ([one, other], mut known) =
-            ([Subscriptions::new(), Subscriptions::new()], Known::default());
+            ([Subscriptions::new(), Subscriptions::new()], PeerProgress::default());
         let [news, any] = [Bytes::from_static(b"news"), Bytes::from_static(b"n*")];
         one.set(Kind::Channel, &news, 2);
         one.set(Kind::Pattern, &any, 1);

@@ -82,11 +82,11 @@ struct Table {
     databases: BTreeMap<u32, PartitionSet>,
     /// The last change of each key that clients were notified of. A local write is reported by
     /// `wrote` and by `changed`, in any order, and this suppresses the second message.
-    notified: BTreeMap<TrackedKey, Notified>,
+    notified: BTreeMap<TrackedKey, NotifiedRevision>,
 }
 
 /// How far the clients know the changes of a key.
-struct Notified {
+struct NotifiedRevision {
     revision: u64,
     /// Whether the notifications have passed that revision.
     has_arrived: bool,
@@ -227,7 +227,7 @@ impl Table {
         }
         let is_write = matches!(author, Author::Client(..) | Author::Anyone);
         if has_any && is_write && revision > known && self.notified.len() < MAX_NOTIFIED {
-            self.notified.insert(key.clone(), Notified { revision, has_arrived: false });
+            self.notified.insert(key.clone(), NotifiedRevision { revision, has_arrived: false });
         }
     }
 

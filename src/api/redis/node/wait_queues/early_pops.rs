@@ -22,7 +22,7 @@ use crate::{
 
 /// A queued client's progress in popping from one key.
 #[derive(Default)]
-pub(super) struct Early {
+pub(super) struct EarlyPop {
     /// The client's role, the end that it pops from, and its count. `None` if it must not pop
     /// early.
     shape: Option<(RoleId, Option<End>, usize)>,
@@ -89,7 +89,11 @@ impl WaitQueues {
 
 impl Ticket {
     /// Calls `run` with the queue of `key`, and this client's index in that queue.
-    fn with<T>(&self, key: &Bytes, run: impl FnOnce(&mut WaitQueue, usize) -> T) -> Option<T> {
+    fn with_queue<T>(
+        &self,
+        key: &Bytes,
+        run: impl FnOnce(&mut WaitQueue, usize) -> T,
+    ) -> Option<T> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&(self.database, key.clone()))?;
         let place = queue.waiting.iter().position(|client| self.has(client))?;
@@ -100,7 +104,7 @@ impl Ticket {
     pub(crate) fn allow_early(&self, role: RoleId, from: Option<End>) {
         if let [key] = &self.keys[..] {
             let shape = Some((role, from, self.wants));
-            self.with(key, |queue, own| queue.waiting[own].early.shape = shape);
+            self.with_queue(key, |queue, own| queue.waiting[own].early.shape = shape);
         }
     }
 
@@ -110,13 +114,13 @@ impl Ticket {
             let next = queue.next_to_pop(&self.kind);
             next.is_some_and(|next| self.has(next) && next.stage() == Stage::Expecting)
         };
-        self.with(key, is_next) == Some(true)
+        self.with_queue(key, is_next) == Some(true)
     }
 
     /// Takes what a younger client has popped for this one, if anything.
     pub(crate) fn take_passed<T: 'static>(&self, key: &Bytes) -> Option<Box<T>> {
-        let passed = self.with(key, |queue, own| {
-            let Early { stage, passed, .. } = &mut queue.waiting[own].early;
+        let passed = self.with_queue(key, |queue, own| {
+            let EarlyPop { stage, passed, .. } = &mut queue.waiting[own].early;
             passed.take().inspect(|_| *stage = Stage::Served)
         });
         passed??.downcast().ok()
@@ -129,7 +133,7 @@ impl Ticket {
     }
 
     fn enter(&self, key: &Bytes, stage: Stage) {
-        self.with(key, |queue, own| {
+        self.with_queue(key, |queue, own| {
             queue.waiting[own].early.stage = stage;
             queue.wake_early(&self.kind);
         });
@@ -156,7 +160,7 @@ impl Popping<'_> {
     pub(crate) async fn pass_on<T: Send + 'static>(self, taken: Box<T>) -> Option<Box<T>> {
         let (ticket, mut taken) = (self.ticket, Some(taken));
         loop {
-            let is_decided = ticket.with(self.key, |queue, own| {
+            let is_decided = ticket.with_queue(self.key, |queue, own| {
                 let mut older = queue.waiting.range_mut(..own);
                 let oldest =
                     older.find(|one| one.kind == ticket.kind && one.stage() != Stage::Served);

@@ -68,19 +68,19 @@ struct LayoutItem {
     /// The bytes of padding before the item.
     gap: usize,
     /// Whether the item is big-endian.
-    is_big: bool,
+    is_big_endian: bool,
 }
 
 /// Reads a layout.
 struct Layout<'a> {
     letters: std::iter::Peekable<Letters<'a>>,
-    is_big: bool,
+    is_big_endian: bool,
     align: usize,
 }
 
 impl<'a> Layout<'a> {
     fn new(text: &'a str) -> Self {
-        Self { letters: text.bytes().peekable(), is_big: false, align: 1 }
+        Self { letters: text.bytes().peekable(), is_big_endian: false, align: 1 }
     }
 
     /// Reads the number after an option. `usual` is the default.
@@ -116,7 +116,7 @@ impl<'a> Layout<'a> {
                 },
                 b' ' => continue,
                 b'<' | b'>' => {
-                    self.is_big = letter == b'>';
+                    self.is_big_endian = letter == b'>';
                     continue;
                 }
                 b'!' => {
@@ -131,7 +131,7 @@ impl<'a> Layout<'a> {
             let align = size.min(self.align);
             let is_aligned = letter == b'c' || align == 0 || !align.is_power_of_two();
             let gap = if is_aligned { 0 } else { at.next_multiple_of(align) - at };
-            return Ok(Some(LayoutItem { letter, size, gap, is_big: self.is_big }));
+            return Ok(Some(LayoutItem { letter, size, gap, is_big_endian: self.is_big_endian }));
         }
         Ok(None)
     }
@@ -144,7 +144,7 @@ fn pack(
 ) -> Result<Vec<u8>, String> {
     // `at` is the number of the current Lua argument, for error messages.
     let (mut layout, mut packed, mut at) = (Layout::new(layout), Vec::new(), 1);
-    while let Some(LayoutItem { letter, size, gap, is_big }) = layout.next(packed.len())? {
+    while let Some(LayoutItem { letter, size, gap, is_big_endian }) = layout.next(packed.len())? {
         if packed.len() > MAX_MEMORY {
             return Err(NO_MEMORY.into());
         }
@@ -184,7 +184,7 @@ fn pack(
                 bytes
             }
         };
-        if is_big {
+        if is_big_endian {
             bytes.reverse();
         }
         packed.extend(bytes);
@@ -200,7 +200,7 @@ fn unpack(lua: &Lua, layout: &str, data: &[u8], from: f64) -> Result<MultiValue,
     let (mut layout, mut at, mut values) = (Layout::new(layout), from as usize - 1, Vec::new());
     let text =
         |bytes: &[u8]| lua.create_string(bytes).map(Value::String).map_err(|error| text_of(&error));
-    while let Some(LayoutItem { letter, mut size, gap, is_big }) = layout.next(at)? {
+    while let Some(LayoutItem { letter, mut size, gap, is_big_endian }) = layout.next(at)? {
         if values.len() >= MAX_VALUES {
             return Err("stack overflow (too many results)".into());
         }
@@ -220,7 +220,7 @@ fn unpack(lua: &Lua, layout: &str, data: &[u8], from: f64) -> Result<MultiValue,
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         at += size;
         let mut ordered = bytes.to_vec();
-        if is_big && letter != b'c' {
+        if is_big_endian && letter != b'c' {
             ordered.reverse();
         }
         values.push(match letter {

@@ -148,7 +148,7 @@ impl Matcher<'_> {
                     }
                     at = end;
                 }
-                [b'%', digit @ b'0'..=b'9', ..] => match self.again(place, digit)? {
+                [b'%', digit @ b'0'..=b'9', ..] => match self.back_reference(place, digit)? {
                     Some(end) => (place, at) = (end, at + 2),
                     None => return Ok(None),
                 },
@@ -163,12 +163,12 @@ impl Matcher<'_> {
                             }
                             at = end + 1;
                         }
-                        Some(b'*') => return self.most(place, place, at, end),
+                        Some(b'*') => return self.repeat_greedily(place, place, at, end),
                         Some(b'+') if self.fits(place, at, end)? => {
-                            return self.most(place + 1, place + 1, at, end);
+                            return self.repeat_greedily(place + 1, place + 1, at, end);
                         }
                         Some(b'+') => return Ok(None),
-                        Some(b'-') => return self.fewest(place, at, end),
+                        Some(b'-') => return self.repeat_lazily(place, at, end),
                         _ if self.fits(place, at, end)? => (place, at) = (place + 1, end),
                         _ => return Ok(None),
                     }
@@ -203,7 +203,7 @@ impl Matcher<'_> {
     }
 
     /// Matches a back-reference, such as `%1`.
-    fn again(&mut self, place: usize, digit: u8) -> Found {
+    fn back_reference(&mut self, place: usize, digit: u8) -> Found {
         let number = usize::from(digit - b'0').checked_sub(1);
         let capture = number.and_then(|number| self.captures.get(number));
         let Some(&Capture { start, length: Length::Bytes(length) }) = capture else {
@@ -236,7 +236,7 @@ impl Matcher<'_> {
 
     /// Matches `*` or `+`: repeats the class greedily, then backtracks as far as the offset
     /// `least`.
-    fn most(&mut self, least: usize, mut place: usize, at: usize, end: usize) -> Found {
+    fn repeat_greedily(&mut self, least: usize, mut place: usize, at: usize, end: usize) -> Found {
         while self.fits(place, at, end)? {
             place += 1;
         }
@@ -252,7 +252,7 @@ impl Matcher<'_> {
     }
 
     /// Matches `-`: repeats the class only until the rest of the pattern matches.
-    fn fewest(&mut self, mut place: usize, at: usize, end: usize) -> Found {
+    fn repeat_lazily(&mut self, mut place: usize, at: usize, end: usize) -> Found {
         loop {
             if let Some(found) = self.run(place, end + 1)? {
                 return Ok(Some(found));

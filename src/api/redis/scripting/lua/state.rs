@@ -75,7 +75,11 @@ impl State {
         self.is_three.store(false, Relaxed);
         self.is_over.store(false, Relaxed);
         self.generator.seed(rand::random());
-        if self.has_large_strings.swap(false, Relaxed) { self.watch(lua, STEP) } else { Ok(()) }
+        if self.has_large_strings.swap(false, Relaxed) {
+            self.set_checkpoints(lua, STEP)
+        } else {
+            Ok(())
+        }
     }
 
     /// The value of `os.clock`.
@@ -98,7 +102,7 @@ impl State {
 
     /// Installs the hook that runs a checkpoint every `instructions` instructions, counted from
     /// now.
-    pub(super) fn watch(&self, lua: &Lua, instructions: u32) -> mlua::Result<()> {
+    pub(super) fn set_checkpoints(&self, lua: &Lua, instructions: u32) -> mlua::Result<()> {
         let state = self.clone();
         let hook = move |lua: &Lua, _: &Debug<'_>| {
             state.collect_for(lua, 0);
@@ -136,10 +140,10 @@ impl State {
 
     /// Prepares for new strings of `bytes` in total: collects garbage if needed, and shortens the
     /// interval between checkpoints if they are large.
-    pub(super) fn gets(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+    pub(super) fn prepare_for_strings(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
         self.collect_for(lua, bytes);
         if bytes >= LARGE_BYTES && !self.has_large_strings.swap(true, Relaxed) {
-            self.watch(lua, LARGE_STEP)?;
+            self.set_checkpoints(lua, LARGE_STEP)?;
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ pub(super) fn intset(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
 }
 
 /// A signed little-endian integer of 24 bits.
-fn three(bytes: [u8; 3]) -> i32 {
+fn int24(bytes: [u8; 3]) -> i32 {
     i32::from_le_bytes([0, bytes[0], bytes[1], bytes[2]]) >> 8
 }
 
@@ -86,7 +86,7 @@ pub(super) fn ziplist(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
             (None, 0xc0) => i16::from_le_bytes(reader.array()?).to_string().into(),
             (None, 0xd0) => i32::from_le_bytes(reader.array()?).to_string().into(),
             (None, 0xe0) => i64::from_le_bytes(reader.array()?).to_string().into(),
-            (None, 0xf0) => three(reader.array()?).to_string().into(),
+            (None, 0xf0) => int24(reader.array()?).to_string().into(),
             (None, 0xfe) => i8::from_le_bytes(reader.array()?).to_string().into(),
             (None, 0xf1..=0xfd) => (kind - 0xf1).to_string().into(),
             _ => return None,
@@ -118,7 +118,7 @@ pub(super) fn listpack(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
                 (bits << 3 >> 3).to_string().into()
             }
             (None, 0xf1) => i16::from_le_bytes(reader.array()?).to_string().into(),
-            (None, 0xf2) => three(reader.array()?).to_string().into(),
+            (None, 0xf2) => int24(reader.array()?).to_string().into(),
             (None, 0xf3) => i32::from_le_bytes(reader.array()?).to_string().into(),
             (None, 0xf4) => i64::from_le_bytes(reader.array()?).to_string().into(),
             _ => return None,
@@ -126,20 +126,20 @@ pub(super) fn listpack(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
         // Skip the backlen.
         let length = before - reader.rest.len();
         let is_padded = is_longest_of_its_width(length) && reader.rest.first() == Some(&0);
-        reader.take(width_of(length) + usize::from(is_padded))?;
+        reader.take(backlen_bytes(length) + usize::from(is_padded))?;
     }
 }
 
 /// The size of an element's *backlen*: the element's `length`, which follows it in a listpack, with
 /// seven bits in each byte.
-fn width_of(length: usize) -> usize {
+fn backlen_bytes(length: usize) -> usize {
     (length | 1).ilog2() as usize / 7 + 1
 }
 
 /// Whether `length` is the highest that a backlen of its size can hold, for sizes above one byte.
 /// Earlier releases of Redis pad such a backlen with a leading 0. Redis 8.8 and Valkey 9.1 do not.
 fn is_longest_of_its_width(length: usize) -> bool {
-    length > 127 && width_of(length + 1) > width_of(length)
+    length > 127 && backlen_bytes(length + 1) > backlen_bytes(length)
 }
 
 /// Whether the releases of Redis disagree on how a listpack holds this text. Each of them crashes
@@ -159,7 +159,7 @@ impl Listpack {
     /// Appends the backlen of the element that begins at offset `start`.
     fn end_element(&mut self, start: usize) {
         let length = self.body.len() - start;
-        let width = width_of(length);
+        let width = backlen_bytes(length);
         for place in (0..width).rev() {
             let more = if place + 1 == width { 0 } else { 128 };
             self.body.push((length >> (7 * place) & 127) as u8 | more);

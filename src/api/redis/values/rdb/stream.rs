@@ -19,8 +19,8 @@ use crate::{
 
 /// The most entries that share a listpack, and the most bytes of several. Redis copies the listpack
 /// for each change of an entry.
-const TOGETHER: usize = 100;
-const TOGETHER_BYTES: usize = 4096;
+const LISTPACK_ENTRIES: usize = 100;
+const LISTPACK_BYTES: usize = 4096;
 /// The `entries-read` of a group if that number is unknown.
 const UNKNOWN: u64 = u64::MAX;
 /// A flag of an entry in a listpack: the entry was deleted.
@@ -43,7 +43,7 @@ fn listpacks<'a>(entries: &'a [&'a Bytes]) -> Vec<&'a [&'a Bytes]> {
     let (mut count, mut bytes) = (0, 0);
     let joins = |one: &&Bytes, next: &&Bytes| {
         (count, bytes) = (count + 1, bytes + one.len());
-        let fits = count < TOGETHER && bytes + next.len() <= TOGETHER_BYTES;
+        let fits = count < LISTPACK_ENTRIES && bytes + next.len() <= LISTPACK_BYTES;
         if !fits {
             (count, bytes) = (0, 0);
         }
@@ -215,7 +215,7 @@ fn id(reader: &mut Reader<'_>) -> Option<EntryId> {
 }
 
 /// Skips the state of idempotent producers, which Larder does not support.
-fn pass_producers(reader: &mut Reader<'_>) -> Option<()> {
+fn skip_producers(reader: &mut Reader<'_>) -> Option<()> {
     (0..2).try_for_each(|_| reader.number().map(drop))?;
     for _ in 0..reader.count()? {
         reader.string()?;
@@ -306,7 +306,7 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
         }
     }
     if kind >= STREAM_4 {
-        pass_producers(reader)?;
+        skip_producers(reader)?;
     }
     // Sort the marks, and refuse duplicates.
     budget::sort_by(&mut marks, Bytes::len, |one, other| compare_marks(one, other)).ok()?;
