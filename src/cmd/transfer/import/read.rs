@@ -295,17 +295,7 @@ impl Link {
             for _ in 0..count {
                 ttls.push(self.reply().await?.number().unwrap_or_default());
             }
-            if let AnyValue::Hash(hash) = value
-                && ttls.iter().any(|ttl| *ttl >= 0)
-            {
-                let field = |((name, value), ttl): ((Bytes, Bytes), i64)| {
-                    // A field that is about to expire still exists.
-                    let score = if ttl < 0 { 0.0 } else { ttl.max(1) as f64 };
-                    Element { score, ..Element::field(name, value) }
-                };
-                let fields = mem::take(hash).into_iter().zip(ttls).map(field).collect();
-                *value = AnyValue::Elements(ElementsType::Hash, fields);
-            }
+            set_field_ttls(value, &ttls);
         }
         Ok(())
     }
@@ -342,5 +332,38 @@ impl Link {
             }
         }
         Ok(Some(if is_large { Err(Unfit::Large) } else { (kind.pack)(found) }))
+    }
+}
+
+/// Gives the fields of a hash the TTLs that `HPTTL` has replied, in milliseconds.
+///
+/// A field that has gone since the hash was read (-2) may have expired, so it gets a TTL of 1 ms.
+fn set_field_ttls(value: &mut AnyValue, ttls: &[i64]) {
+    const NO_TTL: i64 = -1;
+    if let AnyValue::Hash(hash) = value
+        && ttls.iter().any(|ttl| *ttl != NO_TTL)
+    {
+        let field = |((name, value), &ttl): ((Bytes, Bytes), &i64)| {
+            let score = if ttl == NO_TTL { 0.0 } else { ttl.max(1) as f64 };
+            Element { score, ..Element::field(name, value) }
+        };
+        let fields = mem::take(hash).into_iter().zip(ttls).map(field).collect();
+        *value = AnyValue::Elements(ElementsType::Hash, fields);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_that_expires_between_the_two_reads_does_not_stay_for_good() {
+        for (ttls, expected) in [([-1, -2], [0.0, 1.0]), ([0, 70], [1.0, 70.0])] {
+            let mut value =
+                AnyValue::Hash(vec![("a".into(), "1".into()), ("b".into(), "2".into())]);
+            set_field_ttls(&mut value, &ttls);
+            let AnyValue::Elements(_, fields) = value else { panic!("{ttls:?}: no field expires") };
+            assert_eq!(Vec::from_iter(fields.iter().map(|field| field.score)), expected);
+        }
     }
 }
