@@ -47,8 +47,8 @@ impl Api {
         let time = Duration::from_millis(duration_ms.into());
         if time > MAX_SAMPLE_TIME.min(ctx.timeout) || prefix.len() > MAX_KEY_BYTES {
             return Err(Error::Invalid(format!(
-                "a sample lasts at most {MAX_SAMPLE_TIME:?} and less than its deadline, and its prefix \
-                 has at most {MAX_KEY_BYTES} bytes"
+                "a sample lasts at most {MAX_SAMPLE_TIME:?} and less than its deadline, and its \
+                 prefix has at most {MAX_KEY_BYTES} bytes"
             )));
         }
         let may_read = || self.frontend.check_range(&keyspace, Extent::prefix(&prefix), ctx);

@@ -89,7 +89,7 @@ pub struct SetArgs {
     /// The key, 1 to 4096 bytes.
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
-    /// The value, up to 1 MiB; `-` reads standard input.
+    /// The value; `-` reads standard input.
     #[arg(allow_negative_numbers = true)]
     pub value: OsString,
     /// Time until the key expires: 300ms, 5m, 1day.

@@ -372,7 +372,7 @@ fn pause(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
 
 /// The options of CLIENT UNBLOCK: the client, and whether it gets an error.
 fn unblocked(options: &Arguments) -> Result<(u64, bool), Reply> {
-    let id = integer(&options[0])?;
+    let id = integer(options.first().ok_or_else(|| Reply::error(SYNTAX))?)?;
     let is_error = match &options[1..] {
         [] => false,
         [why] if why.eq_ignore_ascii_case(b"timeout") => false,
