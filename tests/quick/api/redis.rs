@@ -107,12 +107,20 @@ fn parse(line: &str) -> Option<(usize, &str)> {
 }
 
 /// Runs a script: `> ` begins a request and `N> ` one of another client. The lines after it are the
-/// reply, with `\\` for an empty one. `pass MS` advances the clock, and `#` begins a comment.
+/// reply, with `\\` for an empty one. `pass MS` advances the clock, and `#` begins a comment. `{id}`
+/// and `{id1}` stand for the ids of the two clients.
 async fn run(name: &str, script: &str) {
     let server = Node::smallest().await;
     let create = Operation::CreateKeyspace { name: "3".into(), cap: 0, policy: Policy::AllKeys };
     server.write(Command::new(create)).await;
     let mut clients = vec![Client::new(&server).await, Client::new(&server).await];
+    let mut script = script.to_owned();
+    for (client, placeholder) in clients.iter_mut().zip(["{id}", "{id1}"]) {
+        if script.contains(placeholder) {
+            let id = client.reply("CLIENT ID").await;
+            script = script.replace(placeholder, id.trim_start_matches(':').trim_end());
+        }
+    }
     let mut lines = script.lines().enumerate().peekable();
     while let Some((number, line)) = lines.next() {
         if let Some(ms) = line.strip_prefix("pass ") {
@@ -142,7 +150,7 @@ async fn run(name: &str, script: &str) {
         client.expect("+OK\r\n", name).await;
         client.expect_end(name).await;
     }
-    check_route(&server, name, script).unwrap();
+    check_route(&server, name, &script).unwrap();
     server.stop().await;
 }
 
