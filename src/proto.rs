@@ -1,7 +1,6 @@
 //! Generated protobuf code. After a change of a file in `proto`, run `proto/generate/run`.
 //!
-//! Only `api` and the client use `v1`, the client API. Only `raft` uses `raft`, the peer protocol.
-//! `link` is what the nodes of different shards ask each other.
+//! `v1` is the client API, and `raft` is the peer protocol.
 
 pub mod parts;
 
@@ -29,7 +28,7 @@ mod tests {
 
     use ring::digest::{SHA256, digest};
 
-    /// All files below a directory, except those in build directories.
+    /// Adds all files below a directory to `found`.
     fn files(directory: &Path, found: &mut BTreeSet<String>) {
         for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
             let path = entry.path();

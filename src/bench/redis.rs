@@ -58,7 +58,7 @@ pub struct RedisLogin {
 }
 
 impl RedisTarget {
-    /// Connects to `host:port`. With credentials, it uses TLS and sends the token as its password.
+    /// Connects to `host:port`. With certificates, it uses TLS. A token is sent as the password.
     /// Connecting takes at most `timeout`, and so does each request.
     ///
     /// # Errors
