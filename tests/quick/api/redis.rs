@@ -107,8 +107,8 @@ fn parse(line: &str) -> Option<(usize, &str)> {
 }
 
 /// Runs a script: `> ` begins a request and `N> ` one of another client. The lines after it are the
-/// reply, with `\\` for an empty one. `pass MS` advances the clock, and `#` begins a comment. `{id}`
-/// and `{id1}` stand for the ids of the two clients.
+/// reply, with `\\` for an empty one. `pass MS` advances the clock, and `#` begins a comment.
+/// `{id}` and `{id1}` stand for the ids of the two clients.
 async fn run(name: &str, script: &str) {
     let server = Node::smallest().await;
     let create = Operation::CreateKeyspace { name: "3".into(), cap: 0, policy: Policy::AllKeys };
