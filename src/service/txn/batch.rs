@@ -10,7 +10,7 @@
 //! 1. Transactions wait in the queue of their keyspace.
 //! 2. A batch takes all that wait, and copies the state.
 //! 3. Each transaction sees the writes of those before it. Cheap transactions and
-//!    [expensive](EXPENSIVE) ones get equal shares of the batch's time.
+//!    expensive ones get equal shares of the batch's time.
 //! 4. All writes become one log entry, with the read set of the batch as its condition. After a
 //!    conflict with a plain write, the batch runs again.
 //! 5. Once the entry is applied, each client gets its reply, and the next batch begins. On a slow

@@ -149,7 +149,7 @@ impl SoloPop {
     }
 }
 
-/// A pop with its client. The result has the words of [`ManyKeys::run`].
+/// A pop with its client. The result has the words of [`SoloPop::run`].
 struct RoutedPop<'a> {
     pop: &'a Arc<SoloPop>,
     client: &'a mut Client,
