@@ -194,11 +194,11 @@ fn differences(
         let Some(own) = own else { continue };
         let name = &own.name;
         if lacks_own_keyspace(&own, saved) && saved.cap_bytes > 0 {
+            let (bytes, policy) = (saved.cap_bytes, &saved.policy);
             lines.push(format!(
                 "the database {name} has the policy and the memory of default, and was a keyspace \
-                 in the backup; to take that, run larder keyspace create {name} --max-memory {} \
-                 --policy {}",
-                saved.cap_bytes, saved.policy
+                 in the backup; to take that, run larder keyspace create {name} \
+                 --max-memory {bytes} --policy {policy}"
             ));
             continue;
         }

@@ -83,6 +83,7 @@ async fn every_recommended_keyspace_fits_on_nodes_of_the_chart() {
         let words = words.iter().map(|word| match &**word {
             "{name}" | "NAME" => "9",
             "SIZE" => "16MiB",
+            "{bytes}" => "16777216",
             "{policy}" => "noeviction",
             word => word,
         });
