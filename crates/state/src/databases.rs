@@ -103,7 +103,7 @@ impl Machine {
     }
 
     /// The databases that have had a write, by id.
-    pub(super) fn used_databases(&self) -> impl Iterator<Item = (&u32, &Keyspace)> {
+    pub(super) fn used_databases(&self) -> impl Iterator<Item = (&u32, &Keyspace)> + Clone {
         self.keyspaces.range(BASE_ID..)
     }
 

@@ -12,6 +12,7 @@
 //! Each member has its own SIEVE queues. The group moves one hand by one key at a time, and chooses
 //! the member in proportion to its evictable keys. So every key is visited equally often, as in one
 //! queue. Taking whole victims in that proportion would evict the hot keys of a small database.
+//! A victim may still give way to an [older key](older_victim) of another queue.
 //!
 //! # Invariants
 //! - Between commands, each member has the group's cap as its effective cap, and one policy.
@@ -23,7 +24,7 @@ use super::{
     ENTRY_OVERHEAD_BYTES, METERED_LEVEL, Machine, Policy,
     databases::{BASE_ID, is_database},
     hash::EntryHash,
-    keyspace::{Keyspace, MARK_MAX, Standing},
+    keyspace::{Keyspace, MARK_MAX, Standing, older_victim},
     map::Record,
 };
 use crate::planted::{self, Bug};
@@ -97,7 +98,7 @@ impl Machine {
         is_database(id) || id == 0 && self.has_databases()
     }
 
-    fn members(&self) -> impl Iterator<Item = (&u32, &Keyspace)> {
+    fn members(&self) -> impl Iterator<Item = (&u32, &Keyspace)> + Clone {
         self.keyspaces.get_key_value(&0).into_iter().chain(self.used_databases())
     }
 
@@ -252,7 +253,7 @@ impl Machine {
         }
     }
 
-    fn served_members(&self) -> impl Iterator<Item = (u32, &Keyspace)> {
+    fn served_members(&self) -> impl Iterator<Item = (u32, &Keyspace)> + Clone {
         self.members().filter(|(_, member)| is_served(member)).map(|(id, member)| (*id, member))
     }
 
@@ -301,7 +302,7 @@ impl Machine {
     fn evict_by_sieve(
         &mut self,
         mut demand: Demand,
-        spared: impl Fn(&Record) -> bool,
+        spared: impl Fn(&Record) -> bool + Copy,
         hash: &mut EntryHash,
     ) {
         let candidate =
@@ -326,11 +327,29 @@ impl Machine {
                     }
                 }
                 Some(victim) => {
-                    demand.count(self.evict_member(chosen.id, &victim, hash));
-                    (chosen.keys, chosen.spared, passed) = (chosen.keys - 1, 0, 0);
+                    (chosen.spared, passed) = (0, 0);
+                    let (id, victim) = self.victim_or_older(chosen.id, victim, spared);
+                    demand.count(self.evict_member(id, &victim, hash));
+                    if let Some(evicting) = candidates.iter_mut().find(|one| one.id == id) {
+                        evicting.keys = evicting.keys.saturating_sub(1);
+                    }
                 }
             }
         }
+    }
+
+    /// The key to evict, and its member, after the hand of member `id` has passed `victim`.
+    fn victim_or_older(
+        &mut self,
+        id: u32,
+        victim: Record,
+        spared: impl Fn(&Record) -> bool,
+    ) -> (u32, Record) {
+        let older = older_victim(self.served_members(), id, &victim, spared);
+        if let Some(member) = self.keyspaces.get_mut(&id).filter(|_| older.is_some()) {
+            member.hold_hand(&victim);
+        }
+        older.unwrap_or((id, victim))
     }
 }
 

@@ -13,7 +13,8 @@
 //! ([`Ghost`]).
 //!
 //! Keys with a deadline have their own queue, so the volatile policies need not search for them.
-//! [`Policy::AllKeys`] takes victims from both queues in proportion to their lengths.
+//! [`Policy::AllKeys`] moves the hands of both queues in proportion to their lengths. A victim of
+//! the shorter queue gives way to an [older key](older_victim) of the longer one.
 //!
 //! # Partitions
 //! A keyspace that is spread is first divided: its keys go from one set of [`Trees`] to one for
@@ -27,6 +28,7 @@ mod defragment;
 mod divided;
 mod drain;
 mod merged;
+mod older;
 mod trees;
 mod usage;
 mod value_size;
@@ -47,7 +49,9 @@ use super::{
 use crate::time::UnixMillis;
 
 pub use {defragment::Defragmentation, value_size::ValueSize};
-pub(super) use {defragment::Moved, divided::TreeGroup, drain::Parts, trees::Trees};
+pub(super) use {
+    defragment::Moved, divided::TreeGroup, drain::Parts, older::older_victim, trees::Trees,
+};
 
 /// From this feature level on, small collections count as packed, and snapshots and the history
 /// have them in that form. In memory they are packed at every level.

@@ -13,6 +13,7 @@ mod divided_eviction;
 mod early_eviction;
 mod elements;
 mod eviction;
+mod eviction_order;
 mod expiring_fields;
 mod flush;
 mod golden;

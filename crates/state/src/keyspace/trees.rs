@@ -15,6 +15,7 @@ use crate::{
 /// The hand passes at most this many times 64 keys for one victim. Then it evicts the next key,
 /// whatever its mark.
 const SWEEP_CHUNKS: usize = 256;
+pub(super) const MOST_SWEPT: usize = SWEEP_CHUNKS * 64;
 /// The hand needs one round per mark until all keys that are not spared have none.
 const ROUNDS: usize = MARK_MAX as usize + 1;
 /// How many spared keys the hand may meet before it gives up. This is replicated state: a change
@@ -45,8 +46,8 @@ pub(crate) struct Trees {
     pub(crate) expiring: Queue,
     /// The order of the next new key.
     pub(crate) next: u64,
-    /// Chooses the queue if both may give a victim. Each eviction adds the length of the expiring
-    /// queue; when the sum reaches the length of both, the expiring queue gives the victim.
+    /// Chooses the queue if both may give a victim. Each turn adds the length of the expiring
+    /// queue; when the sum reaches the length of both, that queue has the turn.
     pub(crate) turn: u64,
     /// How a partition came to this shard. Unused in undivided trees.
     pub(crate) arrival: Arrival,
@@ -261,7 +262,7 @@ impl Trees {
         MAX_SPARED.min(self.map.len() * ROUNDS)
     }
 
-    /// The next key to evict by SIEVE, skipping up to `most` spared ones.
+    /// The next key to evict by SIEVE, skipping up to `most` spared ones. Only one hand moves.
     pub(super) fn victim(
         &mut self,
         needs_deadline: bool,
@@ -280,6 +281,35 @@ impl Trees {
         } else {
             lasting.victim(spared, most).or_else(|| expiring.victim(spared, most))
         }
+    }
+
+    /// Moves both hands in proportion to the lengths of their queues, until one has passed a key
+    /// without a mark. So every key is visited equally often, as in one queue. Returns `None` if a
+    /// queue is empty, or after as many keys as one sweep may pass.
+    pub(super) fn victim_of_both(&mut self, spared: impl Fn(&Record) -> bool) -> Option<Record> {
+        let Self { lasting, expiring, turn, .. } = self;
+        let (few, all) = (expiring.records.len() as u64, self.map.len() as u64);
+        let mut passed = 0;
+        while 0 < few && few < all && passed < MOST_SWEPT.min(self.map.len() * ROUNDS) {
+            // Growing strides keep the proportion, and pass many marked keys quickly.
+            let stride = 1 + passed / 8;
+            *turn = turn.saturating_add(few * stride as u64);
+            let share = stride.min((*turn / all) as usize);
+            *turn %= all;
+            for (queue, keys) in [(&mut *expiring, share), (&mut *lasting, stride - share)] {
+                match queue.records.sweep_within(queue.hand, keys) {
+                    Ok(victim) => {
+                        queue.hand = victim.order() + 1;
+                        if !spared(&victim) {
+                            return Some(victim);
+                        }
+                    }
+                    Err(hand) => queue.hand = hand,
+                }
+            }
+            passed += stride;
+        }
+        None
     }
 
     /// Moves the hand of one queue past one key, and lowers its mark. Returns the key if it had

@@ -6,8 +6,12 @@
 //! In a divided keyspace, a partition gives the victim with a probability in proportion to its
 //! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
 
-use super::{Keyspace, hash, trees::MAX_SPARED};
+use super::{Keyspace, Trees, hash, older_victim, trees::MAX_SPARED};
 use crate::{Policy, map::Record};
+
+/// From this feature level on, the queues of a keyspace act as one, and a victim may give way to an
+/// [older one](older_victim). Below it, they take turns to give victims.
+pub(super) const ONE_QUEUE_LEVEL: u32 = 6;
 
 impl Keyspace {
     pub(crate) fn has_victims(&self) -> bool {
@@ -60,24 +64,46 @@ impl Keyspace {
     /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go.
     /// The key stays until [`Self::evict`] removes it.
     pub(crate) fn victim(&mut self, spared: impl Fn(&Record) -> bool + Copy) -> Option<Record> {
-        let needs_deadline = match self.policy {
+        let victim = match self.policy {
             Policy::NoEviction => return None,
             Policy::VolatileTtl => return self.by_deadline().find(|one| !spared(one)).cloned(),
-            Policy::Volatile => true,
-            Policy::AllKeys => false,
+            Policy::Volatile => return self.victim_of_hand(true, spared),
+            Policy::AllKeys => self.victim_of_hand(false, spared)?,
+        };
+        let Some((_, older)) = older_victim([(0, &*self)].into_iter(), 0, &victim, spared) else {
+            return Some(victim);
+        };
+        self.hold_hand(&victim);
+        Some(older)
+    }
+
+    /// A number below [`Self::evictable`] that changes with each eviction, alike on all nodes.
+    pub(super) fn random_key_number(&self) -> Option<u64> {
+        hash(&self.evictions.to_le_bytes()).checked_rem(self.evictable())
+    }
+
+    /// Moves the hands until one has passed a victim.
+    fn victim_of_hand(
+        &mut self,
+        needs_deadline: bool,
+        spared: impl Fn(&Record) -> bool + Copy,
+    ) -> Option<Record> {
+        let moves_both = !needs_deadline && self.feature_level >= ONE_QUEUE_LEVEL;
+        let victim = |trees: &mut Trees, most| {
+            let of_both = moves_both.then(|| trees.victim_of_both(spared)).flatten();
+            of_both.or_else(|| trees.victim(needs_deadline, spared, most))
         };
         if !self.is_divided() {
-            return self.whole.victim(needs_deadline, spared, MAX_SPARED);
+            return victim(&mut self.whole, MAX_SPARED);
         }
-        // The hash of the eviction counter is a random number that is the same on all nodes.
-        let nth = hash(&self.evictions.to_le_bytes()).checked_rem(self.evictable())?;
+        let nth = self.random_key_number()?;
         let (chosen, all) = (self.place_of_nth(nth, needs_deadline), self.places(self.scope()));
         // The others count only if all keys of the chosen one are spared.
         let later = all.clone().filter(|place| *place > chosen);
         [chosen].into_iter().chain(later).chain(all.filter(|place| *place < chosen)).find_map(
             |place| {
                 let most = self.trees(place)?.most_spared();
-                self.edit(place, |trees| trees.victim(needs_deadline, spared, most))
+                self.edit(place, |trees| victim(trees, most))
             },
         )
     }

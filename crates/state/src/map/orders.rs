@@ -135,6 +135,23 @@ impl OrderQueue {
         self.0.iter().map(|(leaf, at)| (&leaf.records[at], leaf.mark(at)))
     }
 
+    /// The first record without a mark among the `most` records from order `from` on. Wraps around
+    /// at the end, and changes nothing.
+    pub(crate) fn next_unmarked(&self, mut from: u64, mut most: usize) -> Option<&Record> {
+        most = most.min(self.len());
+        while most > 0 {
+            let (leaf, next) = self.0.leaf_and_next(from);
+            let start = leaf.find(from).unwrap_or_else(|at| at);
+            let end = leaf.records.len().min(start + most);
+            let unmarked = below(end) & !below(start) & !(leaf.low | leaf.high);
+            if unmarked != 0 {
+                return leaf.records.get(unmarked.trailing_zeros() as usize);
+            }
+            (from, most) = (next.unwrap_or(0), most - (end - start));
+        }
+        None
+    }
+
     /// Moves SIEVE's hand and returns the next victim, which stays in the queue.
     ///
     /// The hand starts at order `from` and wraps around at the end. It lowers the mark of each
@@ -142,12 +159,20 @@ impl OrderQueue {
     /// `max_chunks` records, it returns the next record whatever its mark. Returns `None` if the
     /// queue is empty.
     pub(crate) fn sweep(&mut self, from: u64, max_chunks: usize) -> Option<(u64, Record)> {
-        if self.len() == 0 {
-            return None;
-        }
-        let mut budget = max_chunks.saturating_mul(CHUNK);
-        let mut hand = from;
-        while budget > 0 {
+        let hand = match self.sweep_within(from, max_chunks.saturating_mul(CHUNK)) {
+            Ok(victim) => return Some((victim.order(), victim)),
+            Err(hand) => hand,
+        };
+        let next = self.onwards(hand).next().or_else(|| self.onwards(0).next())?;
+        Some((next.order(), next.clone()))
+    }
+
+    /// Like [`Self::sweep`] for `budget` records.
+    ///
+    /// # Errors
+    /// The place of the hand, if all of them had a mark.
+    pub(crate) fn sweep_within(&mut self, mut hand: u64, mut budget: usize) -> Result<Record, u64> {
+        while budget > 0 && self.len() > 0 {
             let (leaf, next) = self.0.leaf_and_next(hand);
             let start = leaf.find(hand).unwrap_or_else(|at| at);
             // Bit masks over the leaf: `window` has the records from the hand on that the budget
@@ -167,23 +192,17 @@ impl OrderQueue {
                 self.0.leaf_mut(hand).count_down(passed);
             }
             if let Some(record) = victim {
-                return Some((record.order(), record));
+                return Ok(record);
             }
             let passed = passed.count_ones() as usize;
             budget -= passed;
-            // If the budget ended within this leaf, the hand stays here and the loop ends.
-            let leaf = self.0.leaf(hand);
-            hand = match (start + passed).checked_sub(leaf.records.len()) {
-                Some(_) => next.unwrap_or(0),
-                None => leaf.order(start + passed),
+            // The last place is replicated state, so it must not depend on the bounds of leaves.
+            hand = match budget {
+                0 => self.0.leaf(hand).order(start + passed - 1) + 1,
+                _ => next.unwrap_or(0),
             };
         }
-        let onwards = Range::new(
-            self.0.seek(hand, |leaf| leaf.find(hand).unwrap_or_else(|at| at)),
-            self.0.end(true),
-        );
-        let (leaf, at) = onwards.chain(self.0.iter()).next()?;
-        Some((leaf.order(at), leaf.records[at].clone()))
+        Err(hand)
     }
 
     #[cfg(test)]
