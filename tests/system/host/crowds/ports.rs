@@ -1,6 +1,6 @@
 //! How the clients of a crowd connect to their node: with or without TLS, and over which link.
 
-use anyhow::Result;
+use anyhow::{Error, Result};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use larder::{
@@ -19,8 +19,26 @@ use crate::harness::{
     with_token,
 };
 
-/// Keeps a crowd within the listen backlog, and its handshakes within their timeout.
+/// Keeps the handshakes of a crowd within their timeout.
 const MOST_CONNECTS: usize = 16;
+/// How often a client connects while the node's listen backlog is full.
+const ATTEMPTS: usize = 5;
+
+/// Connects, and tries again after a timeout. The kernel completes connections before the node
+/// accepts them, so a crowd fills the listen backlog if the node loses its core for a moment. The
+/// kernel then drops the SYN, and would resend it only after the connector's timeout.
+async fn retried<T, E: Into<Error>, F>(connect: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    for _ in 1..ATTEMPTS {
+        match connect().await.map_err(E::into) {
+            Err(error) if format!("{error:#}").contains("no response within 1s") => {}
+            connected => return connected,
+        }
+    }
+    connect().await.map_err(E::into)
+}
 
 pub struct Ports {
     grpc: Connector,
@@ -63,7 +81,8 @@ impl Ports {
 
     pub async fn grpc(&self) -> Result<Channel> {
         let _turn = self.connects.acquire().await;
-        Ok(Endpoint::from_static("http://larder").connect_with_connector(self.grpc.clone()).await?)
+        let endpoint = Endpoint::from_static("http://larder");
+        retried(|| endpoint.connect_with_connector(self.grpc.clone())).await
     }
 
     /// The gRPC port, with the default windows of HTTP/2.
@@ -71,14 +90,14 @@ impl Ports {
         let _turn = self.connects.acquire().await;
         let mut settings = h2::client::Builder::new();
         settings.data_frame_budget(usize::MAX);
-        let (client, connection) = settings.handshake(self.grpc.open().await?).await?;
+        let (client, connection) = settings.handshake(retried(|| self.grpc.open()).await?).await?;
         tokio::spawn(connection);
         Ok(client)
     }
 
     pub async fn redis(&self) -> Result<BufReader<Stream>> {
         let _turn = self.connects.acquire().await;
-        Ok(BufReader::new(self.redis.open().await?))
+        Ok(BufReader::new(retried(|| self.redis.open()).await?))
     }
 
     pub fn as_admin<T>(&self, message: T) -> Request<T> {
