@@ -325,6 +325,11 @@ async fn reachable_leaders(
     failure.filter(|_| leaders.is_empty()).map_or(Ok(leaders), Err)
 }
 
+/// Whether a library would repeat a call after this error.
+fn is_transient(kind: ErrorKind) -> bool {
+    [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded].map(ErrorKind::from).contains(&kind)
+}
+
 impl ShardTarget {
     /// Triggers a search for the leader if a call failed.
     fn report_failure<A>(&self, answer: Result<A, ErrorKind>) -> Result<A, ErrorKind> {
@@ -351,11 +356,6 @@ impl ShardTarget {
     ) -> Result<A, ErrorKind> {
         let Some(session) = self.session.clone() else { return self.call(method, &request).await };
         let limit = self.connection.timeout();
-        let is_transient = |kind| {
-            [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded]
-                .map(ErrorKind::from)
-                .contains(&kind)
-        };
         let attempts = async {
             let number = session.next_number().await;
             request.set_session(number.wire);
@@ -396,6 +396,9 @@ impl ShardTarget {
             };
             match answer {
                 Ok(answer) => held = answer.held,
+                Err(kind) if self.session.is_some() && wait_ms > 0 && is_transient(kind) => {
+                    sleep(RETRY_PAUSE).await;
+                }
                 Err(kind) => {
                     outcome = Err(kind);
                     break;

@@ -5,6 +5,7 @@
 //! to search for the highest rate. The load itself comes from the harness, `crate::bench`.
 
 use std::{
+    cell::OnceCell,
     fs::File,
     io::Write as _,
     path::{Path, PathBuf},
@@ -159,8 +160,6 @@ pub async fn run(
 /// The measurement of one workload on open connections.
 struct Run<'a, T> {
     connections: &'a [T],
-    /// Connections without a session, which preload the keys.
-    loaders: &'a [T],
     options: &'a Options,
     max_p99: Option<Duration>,
     max_in_flight: usize,
@@ -179,16 +178,23 @@ impl Run<'_, LarderTarget> {
         if !self.options.workload.exactly_once {
             return self.measure_and_delete(deleting).await;
         }
-        let sessions = Sessions::open(self.connections).await?;
+        // The sessions are opened after the preload, which may take longer than they stay open.
+        let sessions = OnceCell::new();
+        let opening = async {
+            let opened = Sessions::open(self.connections).await?;
+            Ok(&sessions.get_or_init(|| opened).connections[..])
+        };
         // Close the sessions before deleting the keys: the cluster then refuses writes in flight.
         let cleanup = async {
-            if let left @ 1.. = sessions.close().await {
+            if let Some(sessions) = sessions.get()
+                && let left @ 1.. = sessions.close().await
+            {
                 let left = count(left as u64, "session");
                 complain(&format!("cannot close {left}; a session expires after 10 idle minutes"));
             }
             deleting.await
         };
-        Run { connections: &sessions.connections, ..self }.measure_and_delete(cleanup).await
+        self.measure_on(opening, cleanup).await
     }
 }
 
@@ -196,7 +202,7 @@ impl<'a, T: Target> Run<'a, T> {
     fn new(args: &Args, connections: &'a [T], options: &'a Options, probe: Probe) -> Self {
         let (max_p99, max_in_flight) = (args.max_p99, args.max_in_flight());
         let stop = CancellationToken::new();
-        Self { connections, loaders: connections, options, max_p99, max_in_flight, probe, stop }
+        Self { connections, options, max_p99, max_in_flight, probe, stop }
     }
 
     /// Runs the load, and then `deleting`, which deletes its keys. Returns the report, and the
@@ -208,6 +214,15 @@ impl<'a, T: Target> Run<'a, T> {
         self,
         deleting: impl Future<Output = Result<(), String>>,
     ) -> Result<(Report, Option<i32>), Failure> {
+        self.measure_on(async { Ok(self.connections) }, deleting).await
+    }
+
+    /// The same with other connections for the load, which `opening` returns after the preload.
+    async fn measure_on(
+        &self,
+        opening: impl Future<Output = Result<&[T], Failure>>,
+        deleting: impl Future<Output = Result<(), String>>,
+    ) -> Result<(Report, Option<i32>), Failure> {
         let (mut signals, mut signal) = (Signals::ending()?, None);
         let interrupt = async {
             signal = Some(signals.next().await.as_raw());
@@ -215,7 +230,7 @@ impl<'a, T: Target> Run<'a, T> {
             signals.next().await
         };
         let report = tokio::select! {
-            report = self.measure() => report,
+            report = self.measure(opening) => report,
             _ = interrupt => Ok(None),
         };
         let deleted = tokio::select! {
@@ -234,14 +249,19 @@ impl<'a, T: Target> Run<'a, T> {
 
     /// Preloads the keys, measures the load, and with `--max-p99` searches for the highest rate.
     /// `None` if the run was stopped before it has measured anything.
-    async fn measure(&self) -> Result<Option<Report>, Failure> {
+    async fn measure(
+        &self,
+        opening: impl Future<Output = Result<&[T], Failure>>,
+    ) -> Result<Option<Report>, Failure> {
         let (empty, workload) = (self.probe.read().await, &self.options.workload);
         if workload.reads()
-            && let Some(loaded) = self.stop.run_until_cancelled(load(self.loaders, workload)).await
+            && let Some(loaded) =
+                self.stop.run_until_cancelled(load(self.connections, workload)).await
         {
             loaded?;
         }
-        let Some(mut report) = self.step(self.options.pacing, &empty).await? else {
+        let senders = opening.await?;
+        let Some(mut report) = self.step(senders, self.options.pacing, &empty).await? else {
             return Ok(None);
         };
         let Some(limit) = self.max_p99 else { return Ok(Some(report)) };
@@ -250,7 +270,7 @@ impl<'a, T: Target> Run<'a, T> {
         let mut failed = None;
         while let Some(rate) = search.next_rate().filter(|_| report.operations > 0) {
             let pacing = Pacing::Open { rate, max_in_flight: self.max_in_flight };
-            let next = self.step(pacing, &empty).await?;
+            let next = self.step(senders, pacing, &empty).await?;
             let Some(next) = next.filter(|_| !self.stop.is_cancelled()) else { break };
             let step = search.add(rate, &next);
             complain(&step.to_string());
@@ -270,10 +290,15 @@ impl<'a, T: Target> Run<'a, T> {
 
     /// Runs the load once, and reads the servers' counters after the warm-up and at the end.
     /// `empty` is the reading from before the run wrote its first key.
-    async fn step(&self, pacing: Pacing, empty: &Reading) -> Result<Option<Report>, Failure> {
+    async fn step(
+        &self,
+        senders: &[T],
+        pacing: Pacing,
+        empty: &Reading,
+    ) -> Result<Option<Report>, Failure> {
         let options = Options { pacing, ..self.options.clone() };
         let on_progress = &mut |progress: &Progress| complain(&progress.to_string());
-        let driving = drive_until(self.connections, &options, on_progress, &self.stop);
+        let driving = drive_until(senders, &options, on_progress, &self.stop);
         let warm = self.stop.run_until_cancelled(async {
             sleep(options.warm_up).await;
             self.probe.read().await

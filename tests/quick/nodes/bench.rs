@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Cluster, Node, Options, PATIENCE, eventually, larder, said};
+use crate::harness::{Cluster, Node, Options, PATIENCE, eventually, larder, only, said};
 
 const GRPC: u16 = 0;
 const REDIS: u16 = 3;
@@ -99,8 +99,8 @@ async fn every_kind_of_write_runs_in_a_session() {
     assert_nothing_is_left(&cluster).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
+/// Runs a workload on one key in sessions, and kills the leader. No request may fail.
+async fn with_a_failover(kind: WorkloadKind) -> (Cluster, bench::Report) {
     let mut cluster = Cluster::start(&Options::default()).await;
     let how = LarderOptions {
         endpoints: cluster.nodes.iter().map(Node::endpoint).collect(),
@@ -112,7 +112,7 @@ async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
         keys: None,
     };
     let workload = Workload {
-        kind: WorkloadKind::Counter,
+        kind,
         get_ratio: 0.0,
         keys: 1,
         prefix: "key-".into(),
@@ -122,7 +122,6 @@ async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
         exactly_once: true,
         seed: 1,
     };
-    let get = format!("get {}", workload.key(0));
     let options = bench::Options {
         target: String::new(),
         workload,
@@ -132,14 +131,10 @@ async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
         duration: Duration::from_secs(3600),
         timeout: PATIENCE,
     };
-    let counter = async |cluster: &Cluster| {
-        let printed = String::from_utf8(run(cluster, GRPC, &get).await.stdout).unwrap();
-        printed.trim().parse::<u64>().ok()
-    };
     let grows = async |cluster: &Cluster| {
-        let mut first = None;
-        eventually("100 more increments", PATIENCE, async || {
-            let now = counter(cluster).await.ok_or("no counter")?;
+        let (leader, mut first) = (only(&cluster.nodes[cluster.leader().await]), None);
+        eventually("100 more log entries", PATIENCE, async || {
+            let now = leader.status().await.map_err(|error| error.to_string())?.applied_index;
             if now >= *first.get_or_insert(now) + 100 { Ok(()) } else { Err(now.to_string()) }
         })
         .await;
@@ -156,7 +151,20 @@ async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
     let load = bench::drive_until(&sessions.connections, &options, on_progress, &stop);
     let report = tokio::join!(load, failover).0.unwrap().unwrap();
     assert!(report.errors.is_empty(), "{report}");
-    assert_eq!(counter(&cluster).await, Some(report.latency_ms.count), "{report}");
+    (cluster, report)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
+    let (cluster, report) = with_a_failover(WorkloadKind::Counter).await;
+    let get = format!("get {}", report.conditions.workload.key(0));
+    let counter = String::from_utf8(run(&cluster, GRPC, &get).await.stdout).unwrap();
+    assert_eq!(counter.trim(), report.latency_ms.count.to_string(), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_in_a_session_keep_waiting_for_a_lock_when_the_leader_dies() {
+    with_a_failover(WorkloadKind::Lock).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
