@@ -15,12 +15,13 @@
 //! # Not here
 //! What a hint consists of, and what apply does with it (`state`).
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The most hints in a stamp, and in a follower's frame.
 pub(crate) const MAX_ACCESS_HINTS: usize = 256;
 /// The number of slots: room for several frames of several followers until the next stamp. 32 KiB.
 const SLOTS: usize = 4096;
+const WORDS: usize = SLOTS / 64;
 /// An empty slot. No keyspace has this number.
 const EMPTY: u64 = u64::MAX;
 
@@ -28,9 +29,9 @@ const EMPTY: u64 = u64::MAX;
 #[derive(Debug)]
 pub struct AccessHints {
     slots: Box<[AtomicU64]>,
-    /// Whether any slot may be filled. An idle node then skips the search.
-    any: AtomicBool,
-    /// The slot where the next search begins.
+    /// A bit for each slot that may be filled.
+    filled: [AtomicU64; WORDS],
+    /// The word of `filled` where the next search begins.
     next: AtomicUsize,
 }
 
@@ -44,47 +45,39 @@ impl AccessHints {
     /// No hints.
     pub fn new() -> Self {
         let slots = (0..SLOTS).map(|_| AtomicU64::new(EMPTY)).collect();
-        Self { slots, any: AtomicBool::new(false), next: AtomicUsize::new(0) }
+        Self { slots, filled: [const { AtomicU64::new(0) }; WORDS], next: AtomicUsize::new(0) }
     }
 
     /// Records that a read touched a key with this hint.
     pub fn note(&self, hint: u64) {
-        let slot = &self.slots[slot_of(hint)];
-        if hint != EMPTY && slot.load(Ordering::Relaxed) != hint {
-            slot.store(hint, Ordering::Relaxed);
-            if !self.any.load(Ordering::Relaxed) {
-                self.any.store(true, Ordering::Relaxed);
-            }
+        let at = slot_of(hint);
+        if hint != EMPTY && self.slots[at].load(Ordering::Relaxed) != hint {
+            self.slots[at].store(hint, Ordering::Relaxed);
+            self.filled[at / 64].fetch_or(1 << (at % 64), Ordering::Release);
         }
     }
 
-    /// Takes up to [`MAX_ACCESS_HINTS`] hints.
+    /// Takes up to [`MAX_ACCESS_HINTS`] hints. They are sorted, so that apply finds neighbouring
+    /// keys in the processor's cache.
     pub(crate) fn take(&self) -> Vec<u64> {
-        let mut taken = Vec::new();
-        // Cleared before the search: a hint noted meanwhile sets it again.
-        if !self.any.swap(false, Ordering::Relaxed) {
-            return taken;
-        }
-        let first = self.next.load(Ordering::Relaxed);
-        for step in 0..SLOTS {
-            let at = (first + step) % SLOTS;
-            if self.slots[at].load(Ordering::Relaxed) == EMPTY {
-                continue;
-            }
-            if taken.len() == MAX_ACCESS_HINTS {
-                self.next.store(at, Ordering::Relaxed);
-                self.any.store(true, Ordering::Relaxed);
+        let (mut taken, first) = (Vec::new(), self.next.load(Ordering::Relaxed));
+        for word in (first..WORDS).chain(0..first) {
+            let mut bits = self.filled[word].load(Ordering::Acquire);
+            if taken.len() + bits.count_ones() as usize > MAX_ACCESS_HINTS {
+                self.next.store(word, Ordering::Relaxed);
                 break;
             }
-            match self.slots[at].swap(EMPTY, Ordering::Relaxed) {
-                EMPTY => {}
-                hint => {
-                    debug_assert_eq!(slot_of(hint), at, "a hint is stored outside its one slot");
-                    taken.push(hint);
-                }
+            if bits != 0 {
+                // Cleared first: a hint noted meanwhile sets its bit again.
+                self.filled[word].fetch_and(!bits, Ordering::AcqRel);
+            }
+            while bits != 0 {
+                let slot = &self.slots[64 * word + bits.trailing_zeros() as usize];
+                taken.extend(Some(slot.swap(EMPTY, Ordering::Relaxed)).filter(|one| *one != EMPTY));
+                bits &= bits - 1;
             }
         }
-        debug_assert!(taken.len() <= MAX_ACCESS_HINTS, "a stamp or frame takes too many hints");
+        taken.sort_unstable();
         taken
     }
 }
@@ -113,9 +106,7 @@ mod tests {
         for _ in 0..10 {
             [hint(0, 0), hint(0, 1), hint(7, 1)].into_iter().for_each(|hint| hints.note(hint));
         }
-        let mut taken = hints.take();
-        taken.sort_unstable();
-        assert_eq!(taken, [hint(0, 0), hint(0, 1), hint(7, 1)]);
+        assert_eq!(hints.take(), [hint(0, 0), hint(0, 1), hint(7, 1)]);
         assert!(hints.take().is_empty());
     }
 
