@@ -5,7 +5,7 @@
 //!
 //! | layer | module | purpose |
 //! |---|---|---|
-//! | 0 | [`error`], [`context`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`shortcuts`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
+//! | 0 | [`error`], [`context`], `latch`, [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`shortcuts`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
 //! | 1 | [`state`] | PURE: what each command does. No clock, file, socket, thread or random numbers |
 //! | 1 | [`store`] | files on disk: log, vote, identity, snapshots. Handles bytes, not commands |
 //! | 1 | [`history`] | this node's event history on disk: starts, elections, limits, commands |
@@ -52,6 +52,7 @@ pub mod credentials;
 #[cfg(any(test, fuzzing))]
 mod fuzzer;
 pub mod kubernetes;
+mod latch;
 pub mod net;
 pub mod observe;
 pub mod proto;

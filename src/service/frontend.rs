@@ -283,11 +283,11 @@ impl Frontend {
         consistency: Consistency,
         ctx: Ctx,
     ) -> Result<(u32, Answer)> {
-        let begun = Instant::now();
         let cache = &self.cache;
         let Some(name) = name.other() else {
             return Ok((0, cache.read(query(0), consistency, ctx).await?));
         };
+        let begun = Instant::now();
         let keyspace = cache.keyspace(name, ctx).await?;
         let read = cache.read(query(keyspace), consistency, ctx.remaining(begun)).await;
         if !read.as_ref().is_err_and(is_no_keyspace) {

@@ -41,7 +41,6 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 use self::{
     rules::{Grant, Proof, Rights, Role, Rules},
@@ -51,6 +50,7 @@ use super::audit::{Refusal, Refusals};
 use crate::{
     admission::Connection,
     error::{Error, Result},
+    latch::Latch,
     observe::{Denial, Metrics},
     service::RoleId,
     state::{Extent, Right},
@@ -99,25 +99,25 @@ impl Login {
 /// The time for which a proof is good, for a connection or stream that must end with it.
 #[derive(Debug, Clone)]
 pub struct CredentialLifetime {
-    /// Cancelled when the proof is revoked.
-    gone: CancellationToken,
+    /// Set when the proof is revoked.
+    gone: Latch,
     until: Option<Instant>,
 }
 
 impl CredentialLifetime {
     /// Whether the proof is gone.
     pub fn is_over(&self) -> bool {
-        self.gone.is_cancelled() || self.until.is_some_and(|until| until <= Instant::now())
+        self.gone.is_set() || self.until.is_some_and(|until| until <= Instant::now())
     }
 
     /// Returns once the proof is gone.
     pub async fn over(&self) {
         match self.until {
             Some(until) => tokio::select! {
-                () = self.gone.cancelled() => {}
+                () = self.gone.wait() => {}
                 () = sleep_until(until) => {}
             },
-            None => self.gone.cancelled().await,
+            None => self.gone.wait().await,
         }
     }
 }
@@ -384,10 +384,10 @@ impl Access {
     pub fn term(&self, login: Login) -> CredentialLifetime {
         let gone = match self.current().role(login.role) {
             // A child has a lock of its own.
-            Some(role) => role.gone.child_token(),
+            Some(role) => role.gone.observer(),
             None => {
-                let gone = CancellationToken::new();
-                gone.cancel();
+                let gone = Latch::default();
+                gone.set();
                 gone
             }
         };
@@ -517,12 +517,12 @@ impl Access {
             change(rules);
             let gone = rules.renew();
             debug_assert!(
-                !gone.iter().any(CancellationToken::is_cancelled),
+                !gone.iter().any(Latch::is_set),
                 "the end of a proof is announced before the new rules are in force"
             );
             (gone, rules.warnings())
         };
-        gone.iter().for_each(CancellationToken::cancel);
+        gone.iter().for_each(Latch::set);
         let mut warned = self.warned.lock();
         for warning in warnings.iter().filter(|warning| !warned.contains(warning)) {
             tracing::warn!("the roles and tokens have a mistake: {warning}");

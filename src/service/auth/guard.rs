@@ -17,10 +17,11 @@
 //! a transaction that it runs. Nothing is checked when a command is applied, so a change of roles
 //! needs no agreement.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{future::ready, net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
@@ -193,13 +194,26 @@ impl Cache for Guard {
         self.cache.commit_batch(round, term, ctx).await
     }
 
-    async fn read(&self, query: Query, consistency: Consistency, ctx: Ctx) -> Result<Answer> {
-        self.check_query(&query, ctx)?;
-        let mut answer = self.cache.read(query, consistency, ctx).await?;
-        if let Found::Keyspaces(keyspaces) = &mut answer.found {
-            keyspaces.retain(|keyspace| self.access.sees(ctx.role, &keyspace.name));
+    // Not `async`, which would box the cache's boxed future once more for each read.
+    fn read<'a: 'future, 'future>(
+        &'a self,
+        query: Query,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> BoxFuture<'future, Result<Answer>> {
+        if let Err(refusal) = self.check_query(&query, ctx) {
+            return ready(Err(refusal)).boxed();
         }
-        Ok(answer)
+        if !matches!(query, Query::Keyspaces) {
+            return self.cache.read(query, consistency, ctx);
+        }
+        Box::pin(async move {
+            let mut answer = self.cache.read(query, consistency, ctx).await?;
+            if let Found::Keyspaces(keyspaces) = &mut answer.found {
+                keyspaces.retain(|keyspace| self.access.sees(ctx.role, &keyspace.name));
+            }
+            Ok(answer)
+        })
     }
 
     async fn read_at_call(&self, query: Query, ctx: Ctx) -> Result<Answer> {

@@ -57,6 +57,14 @@ enum ReadSource {
     View(Box<View>),
 }
 
+impl ReadSource {
+    /// Whether a key or a field in it may have a TTL.
+    fn may_expire(&self) -> bool {
+        let lasts = |one: &Versioned| one.deadline.is_none() && one.value_type == ValueType::String;
+        !matches!(self, Self::Query(values, _) if values.iter().flatten().all(lasts))
+    }
+}
+
 impl Frontend {
     /// The results of these reads, up to the first deferred one, from whichever shard has them.
     pub(super) async fn read_anywhere(
@@ -152,7 +160,7 @@ impl Frontend {
         clock: UnixMillis,
         (value_bytes, overflow): Room<'_>,
     ) -> Vec<Completed> {
-        let ttl_clock = self.ttl_clock(clock);
+        let ttl_clock = if source.may_expire() { self.ttl_clock(clock) } else { clock };
         let mut tally = Tally { room: *value_bytes, hits: 0, misses: 0 };
         let mut reader = GroupReader { source, ttl_clock, overflow, may_defer: false, tally };
         let (mut results, mut index) = (Vec::with_capacity(reads.len()), 0);

@@ -87,6 +87,8 @@ pub(crate) struct CommandTimer {
     present_failed: Option<bool>,
     /// When the work began that the next reply waits for.
     started: Option<Instant>,
+    /// When the work before the last reply ended.
+    stopped: Option<Instant>,
     /// The duration of the work before the last reply.
     took: Duration,
     /// How many commands of the present group are in the slow log.
@@ -98,20 +100,27 @@ pub(crate) struct CommandTimer {
 }
 
 impl CommandTimer {
-    /// Notes that a group of commands begins, or a command that runs alone.
-    pub(crate) fn start(&mut self) {
-        self.started.get_or_insert_with(Instant::now);
+    /// Notes that a group of commands begins, or a command that runs alone. Returns when the work
+    /// for the next reply began.
+    pub(crate) fn start(&mut self) -> Instant {
+        *self.started.get_or_insert_with(Instant::now)
     }
 
     /// Leaves out the time so far, in which the client has only waited.
     pub(crate) fn skip(&mut self) {
-        (self.started, self.took) = (None, Duration::ZERO);
+        (self.started, self.stopped, self.took) = (None, None, Duration::ZERO);
     }
 
     fn stop(&mut self) {
         if let Some(started) = self.started.take() {
-            (self.took, self.slow_of_group) = (started.elapsed(), 0);
+            let now = Instant::now();
+            (self.took, self.slow_of_group, self.stopped) = (now - started, 0, Some(now));
         }
+    }
+
+    /// When the last timed command ended, or else the present time.
+    pub(crate) fn last_activity(&self) -> Instant {
+        self.stopped.unwrap_or_else(Instant::now)
     }
 
     /// Notes the reply to the oldest command that has none.

@@ -237,7 +237,7 @@ impl Handler<'_> {
                 self.wire.send().await?;
             }
             self.has_executed = true;
-            self.timer.start();
+            let begun = self.timer.start();
             if work.must_wait() {
                 // Its earlier outcomes stay in memory, so it must not wait a second time.
                 if self.pipeline.has_large_command() {
@@ -252,7 +252,7 @@ impl Handler<'_> {
                 self.pipeline.refuse(group, &unread());
             } else {
                 let (frontend, weight) = (&self.node.frontend, group.size());
-                self.pipeline.execute(group, &mut self.client, frontend, &mut work).await;
+                self.pipeline.execute(group, &mut self.client, frontend, &mut work, begun).await;
                 // Large values divide a command into many groups, and local reads may never yield.
                 if self.pipeline.is_in_command() && pacing::is_over(weight) {
                     self.throttle().await;

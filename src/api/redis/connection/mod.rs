@@ -24,6 +24,7 @@ mod pipeline;
 mod redirect;
 mod replies;
 mod route;
+mod spares;
 mod steps;
 mod transaction_memory;
 mod wire;
@@ -321,6 +322,7 @@ impl Handler<'_> {
             }
         }
         self.settle().await?;
+        let active = self.timer.last_activity();
         self.timer.settled(&self.client);
         self.pipeline.give_back();
         self.client.libraries = None;
@@ -329,7 +331,7 @@ impl Handler<'_> {
             .set_reads_locally(self.client.has_local_reads() && self.client.subscriber.is_none());
         self.settle_reservation();
         // Update the client's line in CLIENT LIST.
-        self.client.show(self.client.command);
+        self.client.show_at(self.client.command, active);
         if self.commands > before {
             self.wire.release();
         }

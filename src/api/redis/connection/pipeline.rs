@@ -8,11 +8,14 @@
 //! request yields one *outcome*. Once a command has all its outcomes, its `Answer` makes the reply.
 //! A command that the log refuses for its size is *handed on*: it runs solo instead.
 
-use std::{cell::Cell, collections::VecDeque, iter::repeat_n};
+use std::{collections::VecDeque, iter::repeat_n};
 
 use tokio::time::Instant;
 
-use super::steps::{accepted, by_slot, in_steps};
+use super::{
+    spares::Spares,
+    steps::{accepted, by_slot, in_steps},
+};
 use crate::{
     admission::{ITEM_BYTES, WorkBudget, offload},
     api::redis::{
@@ -47,8 +50,8 @@ threshold! {
 }
 
 thread_local! {
-    /// The pipeline that a connection gave back last. An idle connection has none.
-    static SPARE: Cell<Pipeline> = Cell::default();
+    /// Empty pipelines with their capacity.
+    static SPARES: Spares<Pipeline> = Spares::default();
 }
 
 #[derive(Default)]
@@ -82,21 +85,22 @@ struct SoloFallback {
 }
 
 impl Pipeline {
-    /// Takes the thread's spare pipeline if this one is empty, to save allocations.
+    /// Takes a spare pipeline if this one is empty, to save allocations.
     pub(crate) fn take_spare(&mut self) {
         if self.holds_nothing() {
-            *self = SPARE.take();
+            *self = SPARES.with(Spares::take);
         }
     }
 
     /// Leaves its memory to the next connection, if it is empty.
     pub(crate) fn give_back(&mut self) {
         if self.holds_nothing() {
-            SPARE.set(std::mem::take(self));
+            self.deferred = VecDeque::new();
+            SPARES.with(|spares| spares.give_back(std::mem::take(self)));
         }
     }
 
-    /// Checks every field, so that the spare pipeline passes no data to another connection.
+    /// Checks every field, so that a spare pipeline passes no data to another connection.
     fn holds_nothing(&self) -> bool {
         let Self { commands, requests, outcomes, bytes, deferred } = self;
         commands.len() + requests.len() + outcomes.len() + deferred.len() + bytes == 0
@@ -252,19 +256,19 @@ impl Pipeline {
         Some((reply.unwrap_or_else(|error| error), weight))
     }
 
-    /// Executes a group, or a part of it if `work` must wait.
+    /// Executes a group, or a part of it if `work` must wait. Its latency counts from `begun`.
     pub(crate) async fn execute(
         &mut self,
         group: RequestBatch,
         client: &mut Client,
         frontend: &Frontend,
         work: &mut WorkBudget,
+        begun: Instant,
     ) {
         let (count, is_write) = (group.results(), group.is_write());
         let group = group.at_least(client.written());
         let tracking = &client.node.tracking;
         let written = if tracking.is_active() { group.written_keys() } else { Vec::new() };
-        let begun = Instant::now();
         let mut room = MAX_READ_BYTES.get();
         match frontend.execute(group, &mut room, Overflow::Defer, work, client.ctx()).await {
             Ok(mut done) => {

@@ -21,7 +21,6 @@
 //! * Once a reply cannot be written, the connection has ended, whatever was read ahead.
 
 use std::{
-    cell::Cell,
     collections::VecDeque,
     future::poll_fn,
     io,
@@ -39,7 +38,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::ends::End;
+use super::{ends::End, spares::Spares};
 use crate::{
     admission::{
         ClientsTurn, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
@@ -75,8 +74,8 @@ const WINDOW_BYTES: usize = 1024;
 pub(crate) const BACKLOG_BYTES: usize = 256 * 1024;
 
 thread_local! {
-    /// The buffer that a connection gave back last. Otherwise each request would allocate one.
-    static SPARE: Cell<BytesMut> = Cell::default();
+    /// Input buffers of `LEAST_READ_BYTES`.
+    static SPARES: Spares<BytesMut> = Spares::default();
 }
 
 /// A client's socket with its buffers, and the memory that they hold of the node's budgets.
@@ -204,7 +203,7 @@ impl<'a> Wire<'a> {
             return self.input.reserve(rest);
         }
         if self.input.capacity() == 0 {
-            self.input = SPARE.take();
+            self.input = SPARES.with(Spares::take);
         }
         let Self { node, connection, read_buffer_memory, .. } = self;
         let (budget, usual) = (&node.admission.request_bytes, self.read_bytes);
@@ -228,7 +227,7 @@ impl<'a> Wire<'a> {
             let mut buffer = std::mem::replace(&mut self.input, unparsed);
             buffer.clear();
             if buffer.capacity() == LEAST_READ_BYTES && !buffer.try_reclaim(LEAST_READ_BYTES + 1) {
-                SPARE.set(buffer);
+                SPARES.with(|spares| spares.give_back(buffer));
             }
         }
         self.output.shrink(IDLE_OUTPUT_BYTES);

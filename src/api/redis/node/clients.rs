@@ -12,12 +12,12 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::Instant};
-use tokio_util::sync::CancellationToken;
 
 use super::messages::invalidations::Invalidations;
 use crate::{
     admission::{Connection, SoftLimit},
     api::redis::protocol::reply::Version,
+    latch::Latch,
     service::{Access, RoleId},
 };
 
@@ -48,7 +48,7 @@ pub(crate) struct ClientHandle {
     /// error.
     waits: Mutex<Option<oneshot::Sender<bool>>>,
     /// Cancelled once the connection has ended, or must end after its present command.
-    gone: CancellationToken,
+    gone: Latch,
 }
 
 /// What CLIENT LIST shows of a client, as of its last command.
@@ -121,14 +121,14 @@ impl Clients {
             invalidations: Invalidations::new(&self.unread),
             profile: Mutex::new(Profile { role: RoleId::STRANGER, ..Profile::default() }),
             waits: Mutex::default(),
-            gone: CancellationToken::new(),
+            gone: Latch::default(),
         })
     }
 
     /// Removes a client whose connection has ended.
     pub(crate) fn remove(&self, id: u64) {
         if let Some(peer) = self.lock().remove(&id) {
-            peer.gone.cancel();
+            peer.gone.set();
         }
     }
 
@@ -199,16 +199,16 @@ impl ClientHandle {
 
     /// Ends the connection after its present command. What the client sent after it is dropped.
     pub(crate) fn kill(&self) {
-        self.gone.cancel();
+        self.gone.set();
     }
 
     /// Returns once the connection has ended, or must end.
     pub(crate) fn gone(&self) -> impl Future<Output = ()> {
-        self.gone.cancelled()
+        self.gone.wait()
     }
 
     pub(crate) fn is_gone(&self) -> bool {
-        self.gone.is_cancelled()
+        self.gone.is_set()
     }
 
     /// The line of CLIENT LIST, with the fields of Redis in their order. Those of its buffers are

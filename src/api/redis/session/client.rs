@@ -209,6 +209,11 @@ impl Client {
 
     /// Publishes the client's current state and last command to its handle, for `CLIENT LIST`.
     pub(crate) fn show(&self, command: &'static str) {
+        self.show_at(command, Instant::now());
+    }
+
+    /// The same for a client that was last active at a known time.
+    pub(crate) fn show_at(&self, command: &'static str, active: Instant) {
         self.peer.set_profile(Profile {
             role: self.role(),
             name: self.name.clone(),
@@ -216,7 +221,7 @@ impl Client {
             version: self.version,
             database: self.database,
             command,
-            active: Some(Instant::now()),
+            active: Some(active),
             subscriptions: self.subscriber.as_deref().map_or([0, 0], Subscriber::counts),
             queued: self.transactions.queued(),
             reads_locally: self.reads_locally,

@@ -8,10 +8,10 @@
 use std::{collections::HashMap, sync::Arc};
 
 use rustc_hash::FxHashMap;
-use tokio_util::sync::CancellationToken;
 
 use super::{ADMIN, ANONYMOUS, ANYONE, AccountCheck, DATA, roles::Roles, token::Hash};
 use crate::{
+    latch::Latch,
     service::{FUNCTIONS_KEYSPACE, RoleId},
     state::Right,
 };
@@ -84,8 +84,8 @@ impl Grant {
 pub(super) struct Role {
     pub(super) name: String,
     pub(super) rights: Arc<Rights>,
-    /// Cancelled when the proof no longer gives this role.
-    pub(super) gone: CancellationToken,
+    /// Set when the proof no longer gives this role.
+    pub(super) gone: Latch,
 }
 
 /// The sources of proofs and rights, and the two lookup tables that `renew` derives from them.
@@ -112,7 +112,7 @@ impl Rules {
         let node = Role {
             name: ANYONE.to_owned(),
             rights: Arc::new(Rights::Admin),
-            gone: CancellationToken::new(),
+            gone: Latch::default(),
         };
         let mut rules = Self {
             proofs: HashMap::new(),
@@ -152,7 +152,7 @@ impl Rules {
     /// role as before keeps its id. Returns the cancellation tokens of the revoked proofs, which
     /// the caller cancels once the rules are in force.
     #[must_use]
-    pub(super) fn renew(&mut self) -> Vec<CancellationToken> {
+    pub(super) fn renew(&mut self) -> Vec<Latch> {
         let mut before = std::mem::take(&mut self.proofs);
         for (proof, (name, rights)) in self.wanted() {
             let known = before.get(&proof).copied();
@@ -166,7 +166,7 @@ impl Rules {
                 None => {
                     let id = RoleId(self.next);
                     self.next += 1;
-                    self.roles.insert(id, Role { name, rights, gone: CancellationToken::new() });
+                    self.roles.insert(id, Role { name, rights, gone: Latch::default() });
                     self.proofs.insert(proof, id);
                 }
             }
