@@ -139,6 +139,13 @@ impl GrpcConnection {
         Ok(())
     }
 
+    /// Returns once the connection is moved to another server than the one that it has now.
+    pub(super) fn redirected(&self) -> impl Future<Output = ()> + use<> {
+        let mut links = self.links.clone();
+        let present = links.borrow().authority.clone();
+        async move { drop(links.wait_for(|link| link.authority != present).await) }
+    }
+
     /// The time limit of each call.
     pub(super) fn timeout(&self) -> Duration {
         self.shared.timeout

@@ -120,6 +120,8 @@ impl Sessions {
                         Error::ResourceExhausted(format!(
                             "{failed}; use fewer --connections, or see `larder session list`"
                         ))
+                    } else if kind == Code::PermissionDenied.into() {
+                        Error::PermissionDenied(format!("{failed}; use a role that may write"))
                     } else {
                         Error::Unavailable(format!("{failed}; see `larder status`"))
                     });
@@ -348,6 +350,20 @@ impl ShardTarget {
         self.report_failure(answer)
     }
 
+    /// As `call`. In a session, gives up once another node leads, because this one may hang.
+    async fn attempt<Q: Message, A: Message + Default>(
+        &mut self,
+        method: &GrpcMethod,
+        request: &Q,
+    ) -> Result<A, ErrorKind> {
+        let (redirected, may_retry) = (self.connection.redirected(), self.session.is_some());
+        tokio::select! {
+            biased;
+            answer = self.call(method, request) => answer,
+            () = redirected, if may_retry => Err(Code::Unavailable.into()),
+        }
+    }
+
     /// Sends a write. In a session, repeats it with the same number until its outcome is known.
     async fn write<Q: Write, A: Message + Default>(
         &mut self,
@@ -360,7 +376,7 @@ impl ShardTarget {
             let number = session.next_number().await;
             request.set_session(number.wire);
             loop {
-                match self.call(method, &request).await {
+                match self.attempt(method, &request).await {
                     Err(kind) if is_transient(kind) => sleep(RETRY_PAUSE).await,
                     answer => return answer,
                 }
@@ -392,7 +408,7 @@ impl ShardTarget {
             let again = pb::LockRequest { token, wait_ms, ..request.clone() };
             let answer = match wait_ms {
                 0 => Err(ErrorKind::TIMEOUT),
-                _ => self.call::<_, pb::LockResponse>(&methods.lock, &again).await,
+                _ => self.attempt::<_, pb::LockResponse>(&methods.lock, &again).await,
             };
             match answer {
                 Ok(answer) => held = answer.held,

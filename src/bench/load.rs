@@ -21,6 +21,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 
 use super::{
     ErrorKind, Mode, Operation, Options, Other, Pacing, Pipe, Progress, Report, Source, Stream,
@@ -39,8 +40,8 @@ const LOAD_BATCH_BYTES: usize = 2 << 20;
 /// Preload requests in flight.
 const LOADERS: usize = 4;
 
-/// Attempts per preload request.
-const LOAD_ATTEMPTS: u32 = 5;
+/// Attempts per preload request. The pauses between them outlast an election.
+const LOAD_ATTEMPTS: u32 = 11;
 
 /// Pause of a closed-loop client after an error, to avoid a busy loop on a dead server.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
@@ -171,9 +172,16 @@ pub async fn load<T: Target>(connections: &[T], workload: &Workload) -> Result<(
 fn loaded(joined: Option<Result<Result<(), ErrorKind>, tokio::task::JoinError>>) -> Result<()> {
     match joined {
         None | Some(Ok(Ok(()))) => Ok(()),
-        Some(Ok(Err(kind))) => Err(Error::Unavailable(format!(
-            "cannot preload the keys ({kind}); check that the service accepts writes, and try again"
-        ))),
+        Some(Ok(Err(kind))) => {
+            let advice = if kind == Code::PermissionDenied.into() {
+                "use a role that may write them"
+            } else if kind == Code::ResourceExhausted.into() {
+                "use fewer --keys or a smaller --value-size"
+            } else {
+                "check that the service accepts writes, and try again"
+            };
+            Err(Error::Unavailable(format!("cannot preload the keys ({kind}); {advice}")))
+        }
         Some(Err(error)) => {
             Err(Error::Unavailable(format!("a task that preloads keys failed: {error}")))
         }
@@ -189,7 +197,9 @@ async fn load_batch<T: Target>(mut target: T, operations: Vec<Operation>) -> Res
             _ => target.batch(operations.clone()).await,
         };
         match result {
-            Err(_) if attempt < LOAD_ATTEMPTS => sleep(ERROR_PAUSE * 10 * attempt).await,
+            Err(kind) if attempt < LOAD_ATTEMPTS && kind != Code::PermissionDenied.into() => {
+                sleep(ERROR_PAUSE * 10 * attempt).await
+            }
             result => return result,
         }
         attempt += 1;

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{Info, RedisTarget, Report, search::Trial};
+use super::{Info, RedisTarget, Report, WorkloadKind, search::Trial};
 use crate::{
     client::{Client, Endpoint, Usage},
     observe::{cpu_time, cpus},
@@ -209,7 +209,17 @@ impl Servers {
         let reads = since(before, |data| data.hits).zip(since(before, |data| data.misses));
         let own = after.own_cpu.saturating_sub(before.own_cpu).as_secs_f64() / seconds;
         let cpus = cpus();
-        let (bottleneck, verdict) = judge(&nodes, own, cpus, after.are_local, report.rate_reached);
+        let (bottleneck, mut verdict) =
+            judge(&nodes, own, cpus, after.are_local, report.rate_reached);
+        // More clients would not help.
+        if bottleneck == Bottleneck::Clients && report.rate_reached.is_none() {
+            let has_locks = report.conditions.workload.kind == WorkloadKind::Lock;
+            if report.errors.values().sum::<u64>() > report.operations / 10 {
+                verdict = "no CPU and no disk: requests fail; see the errors".into();
+            } else if has_locks && report.misses > report.operations / 2 {
+                verdict = "no CPU and no disk: the clients wait for locks; add --keys".into();
+            }
+        }
         Self {
             nodes,
             load_generator_cpu: own,

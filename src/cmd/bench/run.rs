@@ -142,8 +142,8 @@ pub async fn run(
     match (signal, &report.search) {
         (Some(signal), _) => Err(ended_by(signal)),
         _ if report.operations == 0 => Err(Failure::Node(Error::Unavailable(
-            "no operation succeeded; see the errors above, and check the cluster with `larder \
-             status`"
+            "no operation succeeded within --duration; see the errors and latencies above, and \
+             check the cluster with `larder status`"
                 .into(),
         ))),
         (None, Some(search)) if search.rate.is_none() => {

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Cluster, Node, Options, PATIENCE, eventually, larder, only, said};
+use crate::harness::{Cluster, Node, Options, PATIENCE, eventually, larder, only, said, signal};
 
 const GRPC: u16 = 0;
 const REDIS: u16 = 3;
@@ -99,8 +99,8 @@ async fn every_kind_of_write_runs_in_a_session() {
     assert_nothing_is_left(&cluster).await;
 }
 
-/// Runs a workload on one key in sessions, and kills the leader. No request may fail.
-async fn with_a_failover(kind: WorkloadKind) -> (Cluster, bench::Report) {
+/// Runs a workload on one key in sessions, and ends the leader. No request may fail.
+async fn with_a_failover(kind: WorkloadKind, end: fn(&mut Node)) -> (Cluster, bench::Report) {
     let mut cluster = Cluster::start(&Options::default()).await;
     let how = LarderOptions {
         endpoints: cluster.nodes.iter().map(Node::endpoint).collect(),
@@ -131,10 +131,12 @@ async fn with_a_failover(kind: WorkloadKind) -> (Cluster, bench::Report) {
         duration: Duration::from_secs(3600),
         timeout: PATIENCE,
     };
-    let grows = async |cluster: &Cluster| {
-        let (leader, mut first) = (only(&cluster.nodes[cluster.leader().await]), None);
+    let leader = cluster.leader().await;
+    let follower = only(&cluster.nodes[(leader + 1) % 3]);
+    let grows = async || {
+        let mut first = None;
         eventually("100 more log entries", PATIENCE, async || {
-            let now = leader.status().await.map_err(|error| error.to_string())?.applied_index;
+            let now = follower.status().await.map_err(|error| error.to_string())?.applied_index;
             if now >= *first.get_or_insert(now) + 100 { Ok(()) } else { Err(now.to_string()) }
         })
         .await;
@@ -142,10 +144,9 @@ async fn with_a_failover(kind: WorkloadKind) -> (Cluster, bench::Report) {
     let sessions = Sessions::open(&bench::connect(&how).await.unwrap().connections).await.unwrap();
     let (stop, on_progress) = (CancellationToken::new(), &mut |_: &bench::Progress| {});
     let failover = async {
-        grows(&cluster).await;
-        let leader = cluster.leader().await;
-        cluster.nodes[leader].kill();
-        grows(&cluster).await;
+        grows().await;
+        end(&mut cluster.nodes[leader]);
+        grows().await;
         stop.cancel();
     };
     let load = bench::drive_until(&sessions.connections, &options, on_progress, &stop);
@@ -156,7 +157,7 @@ async fn with_a_failover(kind: WorkloadKind) -> (Cluster, bench::Report) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
-    let (cluster, report) = with_a_failover(WorkloadKind::Counter).await;
+    let (cluster, report) = with_a_failover(WorkloadKind::Counter, Node::kill).await;
     let get = format!("get {}", report.conditions.workload.key(0));
     let counter = String::from_utf8(run(&cluster, GRPC, &get).await.stdout).unwrap();
     assert_eq!(counter.trim(), report.latency_ms.count.to_string(), "{report}");
@@ -164,7 +165,12 @@ async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_in_a_session_keep_waiting_for_a_lock_when_the_leader_dies() {
-    with_a_failover(WorkloadKind::Lock).await;
+    with_a_failover(WorkloadKind::Lock, Node::kill).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_in_a_session_leave_a_leader_that_hangs() {
+    with_a_failover(WorkloadKind::Counter, |leader| signal("STOP", leader.pid())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
