@@ -33,7 +33,8 @@ const CHARTED: [(&str, &[System]); 7] = [
 const CHARTED_CLIENTS: usize = 64;
 
 /// The first line below that chart's title.
-const CLIENTS_NOTE: &str = "Clients connect to all nodes of Larder and etcd, as through a Service, and to Valkey's primary.";
+const CLIENTS_NOTE: &str = "Clients connect to all nodes of Larder and etcd, as through a Service, \
+                            and to Valkey's primary.";
 
 /// Fails if a document below `root` lacks a generated block, so that no run is lost at its end.
 pub(crate) fn check_blocks(root: &Path) -> Result<()> {
@@ -149,10 +150,11 @@ fn summary(rates: &[&Entry]) -> String {
     };
     format!(
         "\
-With clients at all nodes, as behind the chart's Service, a cache with 90 % reads has {:.2} times the
-throughput of three Valkeys that wait for a quorum's disks, and {:.2} times that of one Redis without
-persistence. Sessions, rate limits, locks and job queues have {} times the throughput of
-the Valkeys, or {} times with {} ms between the nodes, and {} times that of Redis.",
+With clients at all nodes, as behind the chart's Service, a cache with 90 % reads has {:.2} times
+the throughput of three Valkeys that wait for a quorum's disks, and {:.2} times that of one Redis
+without persistence. Sessions, rate limits, locks and job queues have {} times the
+throughput of the Valkeys, or {} times with {} ms between the nodes, and {}
+times that of Redis.",
         mixed(System::Valkey),
         mixed(System::Memory),
         range(System::Valkey, false),
