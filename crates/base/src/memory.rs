@@ -12,6 +12,7 @@
 //! - While memory [is short](is_short), background work is not throttled, and scans lose their
 //!   views.
 //! - Writes wait ([`backpressure`]) while a hold is in the way.
+//! - Near the limit, [free pages](return_free_pages) go back to the system before each log entry.
 //! - Clients may borrow free memory, and give it back under [`Pressure`]. While memory is short,
 //!   their connections buffer little, and once it is [exhausted](exhaustion), they are closed.
 //! - The owner of a hold never waits for a write or for a client. So the wait always ends.
@@ -20,7 +21,7 @@
 //! Nothing here has an effect before [`set_limit`]. Several nodes in one process have no limit.
 
 mod cgroup;
-mod large_blocks;
+mod free_pages;
 mod meter;
 
 use std::{
@@ -38,7 +39,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::meter::Meter;
-pub use self::{cgroup::Cgroup, large_blocks::return_large_blocks_at_once, meter::Usage};
+pub use self::{cgroup::Cgroup, free_pages::return_large_blocks_at_once, meter::Usage};
 
 const MIB: u64 = 1 << 20;
 /// What a frozen copy may retain even while memory is short.
@@ -261,6 +262,19 @@ pub fn is_retained() -> bool {
 /// Whether the state must not grow now.
 pub fn must_wait() -> bool {
     is_retained() && is_short()
+}
+
+/// Returns free pages to the system if the process is near its limit. Comes before each log entry.
+///
+/// New values cannot reuse the pages of values of another size, and apply can replace the data
+/// faster than the allocator returns pages by itself.
+pub fn return_free_pages() {
+    if let Some(Process { marks, meter, .. }) = PROCESS.get()
+        && meter.resident() > marks.used
+        && meter.usage().spare > TRIM_BYTES
+    {
+        free_pages::purge();
+    }
 }
 
 /// Waits until the memory in use exceeds both watermarks. A random pause precedes each check, so

@@ -366,6 +366,7 @@ impl StateMachine {
         let to_keep = memory_to_keep(commands);
         let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
+        memory::return_free_pages();
         let (outcomes, clock, released, garbage) = {
             let mut machine = self.shared.write();
             let before = cfg!(debug_assertions).then(|| Progress::of(&machine));
@@ -582,6 +583,7 @@ pub(super) fn apply_log_with(
         for record in records {
             let entry = convert::entry(record).map_err(failed)?;
             let change = Change::decode(entry)?;
+            memory::return_free_pages();
             check(&machine, &change)?;
             change.apply(&mut machine);
             machine.take_garbage();

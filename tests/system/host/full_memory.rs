@@ -22,7 +22,9 @@ use tokio::{
 
 use super::{
     cgroup::{Group, LIMIT, Version},
-    harness::{Cluster, Installation, Node, Options, Rpc, eventually, larder, only, said, within},
+    harness::{
+        Cluster, Installation, Node, Options, Redis, Rpc, eventually, larder, only, said, within,
+    },
 };
 
 const MIB: u64 = 1 << 20;
@@ -205,6 +207,30 @@ pub async fn large_values_follow_scattered_small_ones() {
     let (most, mark) = (cluster.nodes[0].most_resident_bytes(), Watermarks::of(LIMIT).resident);
     assert!(most < mark.midpoint(LIMIT), "the node had {most} bytes");
     assert_eq!(client.get("800").await.unwrap(), Some(small));
+    cluster.kill_all();
+}
+
+/// Short commands replace all data by values of another size, which cannot reuse the freed pages.
+/// The replay after a restart does so even faster.
+pub async fn the_size_of_values_changes_at_full_speed() {
+    const LIMIT: u64 = 512 * MIB;
+    let mut cluster = Cluster::prepare(&Options { nodes: 1, args: Vec::new() });
+    let _groups = limit(LIMIT, cluster.nodes.iter_mut());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
+    for bytes in [225_000, 1_000_000, 8 * MIB, 125_000, 8 * MIB, 1_000_000] {
+        let last_bit = (8 * bytes - 1).to_string();
+        let keys: Vec<_> = (0..LIMIT / bytes).map(|n| format!("{bytes}-{n}")).collect();
+        let commands: Vec<_> = keys.iter().map(|key| vec!["SETBIT", key, &last_bit, "1"]).collect();
+        // A busy node may refuse some.
+        assert!(redis.pipeline(&commands).await.iter().any(Result::is_ok), "{bytes} bytes");
+        assert_below(LIMIT, &format!("values of {bytes} bytes"), cluster.nodes.iter_mut());
+    }
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_ready().await;
+    assert_below(LIMIT, "the replay", cluster.nodes.iter_mut());
     cluster.kill_all();
 }
 

@@ -76,6 +76,9 @@ fn main() -> ExitCode {
         trial("full_memory::large_values_follow_scattered_small_ones", &None, || {
             block_on(full_memory::large_values_follow_scattered_small_ones())
         }),
+        trial("full_memory::the_size_of_values_changes_at_full_speed", &None, || {
+            block_on(full_memory::the_size_of_values_changes_at_full_speed())
+        }),
         trial("full_memory::huge_replies_and_clients_that_never_read", &None, || {
             block_on(full_memory::huge_replies_and_clients_that_never_read())
         }),
