@@ -140,6 +140,19 @@ pub fn copy(bytes: &[u8]) -> Result<Bytes> {
     Ok(Bytes::copy_from_slice(bytes))
 }
 
+/// Appends an item within the budget. A full vector doubles and is copied in one piece, which the
+/// next checkpoint would notice too late. Use this wherever the data decide the number of items.
+///
+/// # Errors
+/// As [`step`].
+pub fn push<T>(all: &mut Vec<T>, item: T) -> Result<()> {
+    if all.len() == all.capacity() {
+        reserve(size_of_val(all.as_slice()))?;
+    }
+    all.push(item);
+    Ok(())
+}
+
 /// Collects items within the budget.
 ///
 /// # Errors
@@ -150,7 +163,7 @@ pub fn collect<T, E: From<Error>>(
     let mut all = Vec::new();
     for item in items {
         step(1)?;
-        all.push(item?);
+        push(&mut all, item?)?;
     }
     Ok(all)
 }

@@ -72,6 +72,19 @@ async fn memory_is_limited_although_nothing_is_reserved() {
 }
 
 #[tokio::test]
+async fn a_vector_does_not_double_beyond_the_limit() {
+    let mut work = long(&pool(), None, CTX).await;
+    let (before, mut most) = (meter::allocated(), 0);
+    let items = std::iter::repeat_with(|| {
+        most = most.max(meter::allocated() - before);
+        Ok::<_, Error>([0_u8; 3 * 1024])
+    });
+    let refused = work.run(|| drop(budget::collect(items))).unwrap_err();
+    assert!(refused.to_string().contains("more than 32 MiB"), "{refused}");
+    assert_eq!(most as usize / MIB, 24, "the next capacity has 48 MiB");
+}
+
+#[tokio::test]
 async fn one_request_at_a_time_is_large_and_small_ones_pass_those_that_wait() {
     let pool = pool();
     let (mut first, mut second) = (long(&pool, None, CTX).await, long(&pool, None, CTX).await);

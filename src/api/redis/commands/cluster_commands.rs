@@ -257,7 +257,7 @@ async fn keys_in_slot(
                 if bytes > MAX_KEYS_BYTES {
                     return Err(Reply::error("ERR the slot has too many keys; ask for fewer"));
                 }
-                keys.push(Reply::bulk(entry.key()));
+                budget::push(&mut keys, Reply::bulk(entry.key()))?;
             }
         }
         if is_count { Ok(count.into()) } else { Reply::Array(keys).within_budget() }

@@ -434,7 +434,7 @@ impl Search {
                 let inside = page.into_iter().filter_map(|(member, score)| {
                     Some((member, self.shape.distance(center, point_of(score))?, score))
                 });
-                found.extend(inside.take(missing));
+                inside.take(missing).try_for_each(|one| budget::push(&mut found, one))?;
                 if is_last || planted::has(Bug::FirstPageOnly) {
                     break;
                 }

@@ -200,7 +200,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
             match find(&stream, entry.id) {
                 None => {
                     group.confirm(entry);
-                    gone.push(Reply::bulk(entry.id.to_string()));
+                    budget::push(&mut gone, Reply::bulk(entry.id.to_string()))?;
                 }
                 Some(_) if idle(&entry, now_ms) < claim.min_idle_ms => continue,
                 Some(at) => {
@@ -209,7 +209,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
                         break;
                     };
                     claim.give(&mut group, entry, now_ms);
-                    claimed.push(reply);
+                    budget::push(&mut claimed, reply)?;
                 }
             }
             left -= 1;

@@ -202,7 +202,7 @@ fn all_keys(view: &View, pattern: &Pattern) -> Result<Reply, Reply> {
             if bytes > MAX_KEYS_BYTES {
                 return Err(Reply::error(TOO_MANY_KEYS));
             }
-            found.push(Reply::bulk(entry.key()));
+            budget::push(&mut found, Reply::bulk(entry.key()))?;
         }
     }
     Ok(Reply::Array(found))

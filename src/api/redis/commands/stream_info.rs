@@ -212,12 +212,13 @@ fn full_group(
         let (time, times) = (|| count(delivered_ms), || count(deliveries));
         total += 1;
         if total <= most {
-            all.push(Reply::Array(vec![id(), Reply::bulk(consumer), time(), times()]));
+            let entry = vec![id(), Reply::bulk(consumer), time(), times()];
+            budget::push(&mut all, Reply::Array(entry))?;
         }
         let (count, own) = of_consumers.entry(consumer).or_default();
         *count += 1;
         if *count <= most {
-            own.push(Reply::Array(vec![id(), time(), times()]));
+            budget::push(own, Reply::Array(vec![id(), time(), times()]))?;
         }
     }
     let deliveries = last_deliveries(stream, name);

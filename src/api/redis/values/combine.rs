@@ -82,7 +82,9 @@ pub(crate) fn combined<'a>(
                         break;
                     }
                 }
-                found.extend(merged.map(|merged| (member, merged)));
+                if let Some(merged) = merged {
+                    budget::push(&mut found, (member, merged))?;
+                }
             }
         }
         Combination::Difference => {
@@ -96,7 +98,9 @@ pub(crate) fn combined<'a>(
                         break;
                     }
                 }
-                found.extend(is_alone.then(|| (member, merge(None, (0, score)))));
+                if is_alone {
+                    budget::push(&mut found, (member, merge(None, (0, score))))?;
+                }
             }
         }
     }

@@ -125,7 +125,7 @@ impl GroupRead {
         for at in (first..stream.len()).take(self.most) {
             budget::step(1)?;
             let Some(reply) = capacity.entry(&stream, at, names) else { break };
-            replies.push(reply);
+            budget::push(&mut replies, reply)?;
             let id = stream.at(at).map_or(EntryId::default(), EntryId::of);
             last = Some(id);
             if !self.confirms {
@@ -156,11 +156,11 @@ impl GroupRead {
             }
             budget::step(ENTRY_STEPS)?;
             let Some(at) = find(&stream, one.id) else {
-                replies.push(deleted(one.id));
+                budget::push(&mut replies, deleted(one.id))?;
                 return Ok(true);
             };
             let Some(reply) = capacity.entry(&stream, at, names) else { return Ok(false) };
-            replies.push(reply);
+            budget::push(&mut replies, reply)?;
             let deliveries = one.deliveries.saturating_add(1);
             group.set_pending(Pending { delivered_ms: now_ms, deliveries, ..one });
             Ok(true)
