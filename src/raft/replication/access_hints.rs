@@ -72,11 +72,16 @@ impl AccessHints {
                 self.filled[word].fetch_and(!bits, Ordering::AcqRel);
             }
             while bits != 0 {
-                let slot = &self.slots[64 * word + bits.trailing_zeros() as usize];
-                taken.extend(Some(slot.swap(EMPTY, Ordering::Relaxed)).filter(|one| *one != EMPTY));
+                let at = 64 * word + bits.trailing_zeros() as usize;
+                let hint = self.slots[at].swap(EMPTY, Ordering::Relaxed);
+                if hint != EMPTY {
+                    debug_assert_eq!(slot_of(hint), at, "a hint is stored outside its one slot");
+                    taken.push(hint);
+                }
                 bits &= bits - 1;
             }
         }
+        debug_assert!(taken.len() <= MAX_ACCESS_HINTS, "a stamp or frame takes too many hints");
         taken.sort_unstable();
         taken
     }
