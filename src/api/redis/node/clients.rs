@@ -47,7 +47,7 @@ pub(crate) struct ClientHandle {
     /// Set while the client is blocked. CLIENT UNBLOCK sends whether the command fails with an
     /// error.
     waits: Mutex<Option<oneshot::Sender<bool>>>,
-    /// Cancelled once the connection has ended, or must end after its present command.
+    /// Set once the connection has ended, or must end after its present command.
     gone: Latch,
 }
 

@@ -149,8 +149,8 @@ impl Rules {
     }
 
     /// Rebuilds the lookup tables from the current tokens and file. A proof that gives the same
-    /// role as before keeps its id. Returns the cancellation tokens of the revoked proofs, which
-    /// the caller cancels once the rules are in force.
+    /// role as before keeps its id. Returns the latches of the revoked proofs, which the caller
+    /// sets once the rules are in force.
     #[must_use]
     pub(super) fn renew(&mut self) -> Vec<Latch> {
         let mut before = std::mem::take(&mut self.proofs);
