@@ -537,3 +537,62 @@ async fn collect(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::bench::{Distribution, WorkloadKind};
+
+    /// Fails every request with this code until this time.
+    #[derive(Clone)]
+    struct Refusing(Code, Instant);
+
+    impl Target for Refusing {
+        async fn set(&mut self, _: Bytes, _: Bytes) -> Result<(), ErrorKind> {
+            if Instant::now() < self.1 { Err(self.0.into()) } else { Ok(()) }
+        }
+
+        async fn get(&mut self, key: Bytes) -> Result<(), ErrorKind> {
+            self.set(key, Bytes::new()).await
+        }
+
+        async fn batch(&mut self, _: Vec<Operation>) -> Result<(), ErrorKind> {
+            self.set(Bytes::new(), Bytes::new()).await
+        }
+    }
+
+    async fn preload(code: Code, seconds: u64) -> Result<(), String> {
+        let workload = Workload {
+            kind: WorkloadKind::Get,
+            get_ratio: 0.0,
+            keys: 10,
+            prefix: "key-".into(),
+            distribution: Distribution::Uniform,
+            value_bytes: 1,
+            mode: Mode::Unary,
+            exactly_once: false,
+            seed: 1,
+        };
+        let target = Refusing(code, Instant::now() + Duration::from_secs(seconds));
+        load(&[target], &workload).await.map_err(|error| error.to_string())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_preload_outlasts_two_elections() {
+        assert_eq!(preload(Code::Unavailable, 4).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_preload_advises_by_its_error() {
+        for (code, seconds, advice) in [
+            (Code::PermissionDenied, 1, "use a role that may write"),
+            (Code::ResourceExhausted, 60, "use fewer --keys"),
+            (Code::Unavailable, 60, "try again"),
+        ] {
+            let failure = preload(code, seconds).await.unwrap_err();
+            assert!(failure.contains(advice), "{failure}");
+        }
+    }
+}
