@@ -222,9 +222,15 @@ pub async fn the_size_of_values_changes_at_full_speed() {
     for bytes in [225_000, 1_000_000, 8 * MIB, 125_000, 8 * MIB, 1_000_000] {
         let last_bit = (8 * bytes - 1).to_string();
         let keys: Vec<_> = (0..LIMIT / bytes).map(|n| format!("{bytes}-{n}")).collect();
-        let commands: Vec<_> = keys.iter().map(|key| vec!["SETBIT", key, &last_bit, "1"]).collect();
-        // A busy node may refuse some.
-        assert!(redis.pipeline(&commands).await.iter().any(Result::is_ok), "{bytes} bytes");
+        let mut left: Vec<_> = keys.iter().map(|key| vec!["SETBIT", key, &last_bit, "1"]).collect();
+        // A busy node may refuse some. Together they have more bytes than the cache.
+        eventually(&format!("all values of {bytes} bytes to be written"), PATIENCE, async || {
+            let replies = redis.pipeline(&left).await;
+            let mut refused = replies.iter().map(Result::is_err);
+            left.retain(|_| refused.next().unwrap());
+            replies.into_iter().try_for_each(|reply| reply.map(drop))
+        })
+        .await;
         assert_below(LIMIT, &format!("values of {bytes} bytes"), cluster.nodes.iter_mut());
     }
     cluster.kill_all();
