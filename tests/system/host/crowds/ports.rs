@@ -33,7 +33,7 @@ where
 {
     for _ in 1..ATTEMPTS {
         match connect().await.map_err(E::into) {
-            Err(error) if format!("{error:#}").contains("no response within 1s") => {}
+            Err(error) if format!("{error:#}").contains("no response within") => {}
             connected => return connected,
         }
     }
