@@ -271,7 +271,7 @@ impl Keys {
                     if packed_type != value_type {
                         return Err(damaged());
                     }
-                    BackupValue::Elements { value_type, elements, continues }
+                    BackupValue::Elements { value_type, elements: elements.collect(), continues }
                 }
             };
             keys.push(BackupKey { key, value, expires });

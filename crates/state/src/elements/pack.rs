@@ -75,7 +75,16 @@ impl Elements {
         value_type: ValueType,
         elements: impl IntoIterator<Item = (&'a [u8], Score)>,
     ) -> Bytes {
-        let mut out = Writer::default();
+        Self::pack_with_capacity(value_type, elements, 0)
+    }
+
+    /// As [`Self::pack_all`], into a buffer that has `capacity` bytes from the start.
+    pub fn pack_with_capacity<'a>(
+        value_type: ValueType,
+        elements: impl IntoIterator<Item = (&'a [u8], Score)>,
+        capacity: usize,
+    ) -> Bytes {
+        let mut out = Writer::with_capacity(capacity);
         out.u8(value_type as u8);
         for (element, score) in elements {
             put_one(&mut out, value_type, element, None, score);
@@ -83,28 +92,39 @@ impl Elements {
         out.finish()
     }
 
-    /// Decodes a packed value into its type and its elements, of which there is at least one.
+    /// The most bytes that an element takes in a packed value, with the value's type.
+    pub fn packed_bytes(value_type: ValueType, element: &[u8]) -> usize {
+        let length_bytes = 1 + element.len().max(1).ilog2() as usize / 7;
+        1 + 8 * usize::from(value_type.has_scores()) + length_bytes + element.len()
+    }
+
+    /// Checks a packed value, and returns its type and its elements, of which there is at least
+    /// one. Allocates nothing: a vector of tiny elements would take many times their bytes.
     ///
     /// # Errors
     /// If the value is not their packed form.
-    pub fn list(value: Bytes) -> Result<(ValueType, Vec<(Bytes, Score)>), DecodeError> {
-        let mut reader = Reader::new("collection", value);
+    pub fn list(
+        value: Bytes,
+    ) -> Result<(ValueType, impl ExactSizeIterator<Item = (Bytes, Score)>), DecodeError> {
+        let mut reader = Reader::new("collection", value.clone());
         let value_type = reader.u8()?;
         let Some(value_type) = ValueType::of_elements(value_type) else {
             return Err(reader.unknown("type", value_type.into()));
         };
-        let mut elements = Vec::new();
+        let mut count = 0_usize;
         while reader.left() > 0 {
-            elements.push(get_one(&mut reader, value_type)?);
+            let (element, _) = get_one(&mut reader, value_type)?;
+            if value_type == ValueType::LargeHash && Field::of_element(&element).is_none() {
+                return Err(reader.inconsistent("a field is damaged"));
+            }
+            count += 1;
         }
-        let is_valid = |(element, _): &(Bytes, Score)| Field::of_element(element).is_some();
-        if value_type == ValueType::LargeHash && !elements.iter().all(is_valid) {
-            return Err(reader.inconsistent("a field is damaged"));
-        }
-        if elements.is_empty() {
+        if count == 0 {
             return Err(reader.inconsistent("it has no elements"));
         }
-        Ok((value_type, elements))
+        let mut reader = Reader::new("collection", value.slice(1..));
+        let next = move |_| get_one(&mut reader, value_type).expect("each element was just read");
+        Ok((value_type, (0..count).map(next)))
     }
 
     /// Builds the collection from the value of a write. Of equal members, the last one counts. In

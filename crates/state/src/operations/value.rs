@@ -130,21 +130,24 @@ impl TouchCondition {
 impl row::Set<'_> {
     /// The elements that the value of a collection encodes; none if they are damaged, or of another
     /// type.
-    fn elements(&self) -> Vec<(Bytes, Score)> {
-        match Elements::list(self.value.clone()) {
-            Ok((packed_type, elements)) if packed_type == *self.value_type => elements,
-            _ => Vec::new(),
-        }
+    fn elements(&self) -> impl Iterator<Item = (Bytes, Score)> {
+        let listed = Elements::list(self.value.clone()).ok();
+        let listed = listed.filter(|(packed_type, _)| packed_type == self.value_type);
+        listed.into_iter().flat_map(|(_, elements)| elements)
     }
 }
 
-/// The bytes of the longest element. As in an edit, only the name and the value of a field count.
-fn longest_element(value_type: ValueType, elements: &[(Bytes, Score)]) -> usize {
+/// The number of elements, and the bytes of the longest. As in an edit, only the name and the value
+/// of a field count.
+fn count_and_longest(
+    value_type: ValueType,
+    elements: impl Iterator<Item = (Bytes, Score)>,
+) -> (usize, usize) {
     let bytes = |one: &[u8]| match (value_type, Field::of_element(one)) {
         (ValueType::LargeHash, Some((field, _))) => field.name.len() + field.value.len(),
         _ => one.len(),
     };
-    elements.iter().map(|(one, _)| bytes(one)).max().unwrap_or(0)
+    elements.fold((0, 0), |(count, longest), (one, _)| (count + 1, bytes(&one).max(longest)))
 }
 
 impl<'a> OnKeys<'a> for row::Set<'a> {
@@ -172,7 +175,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
         match self.value_type {
             ValueType::LargeHash => {
                 let fields = Elements::list(self.value.clone()).map(|(_, fields)| fields);
-                let mut fields = fields.iter().flat_map(|all| deadlines(ValueType::LargeHash, all));
+                let mut fields = fields.into_iter().flat_map(deadlines);
                 2 + u32::from(fields.next().is_some())
             }
             value_type => 1 + u32::from(value_type.has_elements()),
@@ -183,7 +186,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
         match self.value_type.has_elements() {
             // The value's length is an upper bound, which saves decoding the elements.
             true if self.value.len() <= MAX_VALUE_BYTES => Longest::element(self.value.len()),
-            true => Longest::element(longest_element(*self.value_type, &self.elements())),
+            true => Longest::element(count_and_longest(*self.value_type, self.elements()).1),
             false => Longest::value(self.value.len()),
         }
     }
@@ -191,11 +194,12 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
     fn check(&self) -> Result<()> {
         let Self { value, value_type, condition, ttl, .. } = *self;
         if value_type.has_elements() {
-            let elements = self.elements();
-            let longest = longest_element(*value_type, &elements);
-            validate_elements(elements.len(), longest)?;
-            deadlines(*value_type, &elements)
-                .try_for_each(|ttl| validate_field_ttl(u64::try_from(ttl.0).unwrap_or(0)))?;
+            let (count, longest) = count_and_longest(*value_type, self.elements());
+            validate_elements(count, longest)?;
+            if *value_type == ValueType::LargeHash {
+                deadlines(self.elements())
+                    .try_for_each(|ttl| validate_field_ttl(u64::try_from(ttl.0).unwrap_or(0)))?;
+            }
         } else {
             validate_value(value)?;
         }
@@ -540,12 +544,8 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
 }
 
 /// The times to live of the fields in a hash that is written as elements.
-fn deadlines(
-    value_type: ValueType,
-    elements: &[(Bytes, Score)],
-) -> impl Iterator<Item = UnixMillis> + '_ {
-    let fields = elements.iter().filter(move |_| value_type == ValueType::LargeHash);
-    fields.filter_map(|(field, _)| Field::of_element(field)?.1)
+fn deadlines(fields: impl Iterator<Item = (Bytes, Score)>) -> impl Iterator<Item = UnixMillis> {
+    fields.filter_map(|(field, _)| Field::of_element(&field)?.1)
 }
 
 impl Ttl {
