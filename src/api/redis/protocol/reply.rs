@@ -178,9 +178,9 @@ impl From<bool> for Reply {
     }
 }
 
-/// An array for each pair.
-pub(crate) fn in_arrays(pairs: Vec<(Reply, Reply)>) -> Vec<Reply> {
-    pairs.into_iter().map(|(key, value)| Reply::Array(vec![key, value])).collect()
+/// An array for each pair, one at a time.
+pub(crate) fn in_arrays(pairs: Vec<(Reply, Reply)>) -> impl ExactSizeIterator<Item = Reply> {
+    pairs.into_iter().map(|(key, value)| Reply::Array(vec![key, value]))
 }
 
 /// A connection's buffer of encoded replies that are not sent yet.
@@ -341,7 +341,11 @@ impl Output {
         }
     }
 
-    fn items(&mut self, mark: u8, version: Version, items: Vec<Reply>) {
+    fn items<I>(&mut self, mark: u8, version: Version, items: I)
+    where
+        I: IntoIterator<Item = Reply, IntoIter: ExactSizeIterator>,
+    {
+        let items = items.into_iter();
         self.number(mark, items.len() as i64);
         for item in items {
             self.write(version, item);

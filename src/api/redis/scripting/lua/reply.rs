@@ -31,6 +31,13 @@ pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Res
         Ok(Value::Table(table))
     };
     let text = |text: &[u8]| Ok::<_, Error>(Value::String(lua.create_string(text)?));
+    let array = |len: usize, items: &mut dyn Iterator<Item = Reply>| {
+        let table = lua.create_table_with_capacity(len, 0)?;
+        for (at, item) in items.enumerate() {
+            table.raw_set(at + 1, value(item)?)?;
+        }
+        Ok(Value::Table(table))
+    };
     match reply {
         Reply::Simple(word) => table("ok", text(word.as_bytes())?),
         Reply::Status(word) => table("ok", text(word.as_bytes())?),
@@ -68,17 +75,13 @@ pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Res
             table("set", Value::Table(set))
         }
         Reply::Map(pairs) => {
-            value(Reply::Array(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect()))
+            array(2 * pairs.len(), &mut pairs.into_iter().flat_map(|(key, value)| [key, value]))
         }
-        Reply::Pairs(pairs) if is_three => value(Reply::Array(in_arrays(pairs))),
-        Reply::Entries(pairs) if !is_three => value(Reply::Array(in_arrays(pairs))),
+        Reply::Pairs(pairs) if is_three => array(pairs.len(), &mut in_arrays(pairs)),
+        Reply::Entries(pairs) if !is_three => array(pairs.len(), &mut in_arrays(pairs)),
         Reply::Pairs(pairs) | Reply::Entries(pairs) => value(Reply::Map(pairs)),
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
-            for (at, item) in items.into_iter().enumerate() {
-                table.raw_set(at + 1, value(item)?)?;
-            }
-            Ok(Value::Table(table))
+            array(items.len(), &mut items.into_iter())
         }
     }
 }
