@@ -77,10 +77,14 @@ impl Watermarks {
         usage.resident > self.resident || usage.used() > self.used
     }
 
-    /// Whether a request may allocate `bytes`. Resident memory may rise halfway from its watermark
-    /// to the limit.
+    /// Requests may raise the resident memory halfway from its watermark to the limit.
+    fn ceiling(&self) -> u64 {
+        self.resident.midpoint(self.limit)
+    }
+
+    /// Whether a request may allocate `bytes`.
     fn has_room_for(&self, resident: u64, bytes: u64) -> bool {
-        resident.saturating_add(bytes) <= self.resident.midpoint(self.limit)
+        resident.saturating_add(bytes) <= self.ceiling()
     }
 
     /// The pressure at this usage.
@@ -231,6 +235,13 @@ pub fn has_room_for(bytes: u64) -> bool {
 /// [promised](promise) bytes free.
 pub fn has_unpromised_room_for(bytes: u64) -> bool {
     has_room_for(bytes.saturating_add(promised()))
+}
+
+/// The most bytes for which [`has_unpromised_room_for`] holds.
+pub fn unpromised_room() -> u64 {
+    PROCESS.get().map_or(u64::MAX, |Process { marks, meter, .. }| {
+        marks.ceiling().saturating_sub(meter.resident()).saturating_sub(promised())
+    })
 }
 
 /// Reserves `bytes` for a large write that this node will have to apply. The promise replaces an

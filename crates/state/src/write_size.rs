@@ -56,7 +56,7 @@ impl Command {
             Operation::Txn(txn) => {
                 check_count("keys", txn.then.len().max(txn.otherwise.len()), limit.txn_writes())
             }
-            _ => check_count("elements", part.elements(), limit.elements()),
+            _ => limit.check_elements(part.elements()),
         })
     }
 
@@ -106,7 +106,7 @@ impl Operation {
     }
 
     /// How many elements or fields it names.
-    fn elements(&self) -> usize {
+    pub fn elements(&self) -> usize {
         match self {
             Self::Edit { edit, .. } => edit.count(),
             Self::EditHash { edit, .. } => edit.fields(),
@@ -131,6 +131,16 @@ impl Operation {
             _ => {}
         }
         check(self)
+    }
+}
+
+impl ValueLimit {
+    /// Checks the number of elements that an operation [names](Operation::elements).
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn check_elements(self, count: usize) -> Result<()> {
+        check_count("elements", count, self.elements())
     }
 }
 

@@ -198,13 +198,29 @@ pub fn sort_by<T>(
     })
 }
 
+/// The bytes of a reply's objects for each element of a type, with its score or value.
+pub(crate) fn object_bytes(value_type: ValueType) -> usize {
+    match value_type {
+        ValueType::SortedSet => 192,
+        ValueType::Hash => 96,
+        _ => 48,
+    }
+}
+
+/// Checks that the node has memory for a reply of so many elements, and `bytes` besides. A reply is
+/// built after the last checkpoint.
+pub(crate) fn expect_reply_of(value_type: ValueType, elements: usize, bytes: usize) -> Result<()> {
+    let all = elements.saturating_mul(object_bytes(value_type)).saturating_add(bytes);
+    with(Ok(()), |work| work.expect(all))
+}
+
 /// Runs a query on a collection within the budget, with a reply of at most `most_bytes`. The cost
 /// comes from [`CollectionQuery::cost`](crate::state::CollectionQuery::cost), and a few large
 /// elements can exceed its estimate by far. So `answer` gets the bytes that it may copy, and runs
 /// again with four times as many if it refuses.
 pub(crate) fn pick(
     value_type: ValueType,
-    QueryCost { steps, bytes: estimate }: QueryCost,
+    cost @ QueryCost { steps, bytes: estimate }: QueryCost,
     most_bytes: usize,
     mut answer: impl FnMut(usize) -> Result<CollectionResult>,
 ) -> Result<CollectionResult> {
@@ -212,17 +228,11 @@ pub(crate) fn pick(
     step(steps)?;
     let mut allowed = estimate.max(FEW_BYTES).min(most_bytes);
     reserve(estimate.min(most_bytes))?;
-    // The reply is built after the last checkpoint, so check its memory now. These are the bytes of
-    // its objects for each element, with its score or value.
-    let objects = match value_type {
-        ValueType::SortedSet => 192,
-        ValueType::Hash => 96,
-        _ => 48,
-    };
-    // A much larger reply needs no memory: `answer` refuses it before it allocates.
-    if estimate / 2 <= most_bytes {
-        let all = steps.saturating_mul(objects).saturating_add(estimate);
-        with(Ok(()), |work| work.expect(all))?;
+    // Otherwise `answer` refuses before it allocates.
+    if cost.may_fit(most_bytes) {
+        // The estimate counts each element twice. A higher one means a refusal or short elements.
+        let bytes = if estimate / 2 <= most_bytes { estimate } else { most_bytes };
+        expect_reply_of(value_type, steps, bytes)?;
     }
     loop {
         match answer(allowed) {

@@ -386,7 +386,7 @@ impl WorkBudget {
     }
 
     /// Checks only that the node has `more` bytes free. They count towards no limit.
-    fn expect(&mut self, more: usize) -> Result<()> {
+    pub(crate) fn expect(&mut self, more: usize) -> Result<()> {
         let bytes = self.bytes().saturating_add(more);
         if self.finds_memory(bytes, more) {
             Ok(())
@@ -396,11 +396,10 @@ impl WorkBudget {
     }
 
     /// Whether the request may grow by `more` to a total of `bytes`. Beyond the largest permit, the
-    /// node must have `more` free, plus a quarter of the earlier bytes: sending a reply copies a
-    /// part of it.
+    /// node must have `more` free.
     fn finds_memory(&self, bytes: usize, more: usize) -> bool {
         self.pool.as_ref().is_none_or(|pool| bytes <= pool.largest_permit)
-            || memory::has_unpromised_room_for(more.saturating_add((bytes - more) / 4) as u64)
+            || memory::has_unpromised_room_for(margin(bytes - more).saturating_add(more as u64))
     }
 
     /// Gets a permit for all that the request has allocated, because it keeps that after this run.
@@ -495,8 +494,8 @@ impl WorkBudget {
             long.thread = None;
         }
         if let Some(bytes) = long.lacked {
-            // With the margin of `finds_memory`. Time that a script has earned is only for running.
-            let freed = wait_for_memory((bytes + bytes / 4) as u64);
+            // Time that a script has earned is only for running.
+            let freed = wait_for_memory(bytes as u64 + margin(bytes));
             let freed = Box::pin(timeout_at(end.min(Instant::now() + ctx.timeout), freed));
             freed.await.map_err(|_| Error::no_memory(bytes))?;
         }
@@ -558,23 +557,33 @@ impl WorkBudget {
             pool.memory.resize(&mut self.permit, SMALL_RESPONSE_BYTES);
         }
         let has = self.permit.as_ref().map_or(0, ResponsePermit::bytes);
-        let most = if has >= pool.largest_permit { pool.request_bytes } else { has };
-        most.saturating_sub(self.bytes()).max(FEW_BYTES) as u64
+        let mut offer = has.saturating_sub(self.bytes()) as u64;
+        if has >= pool.largest_permit {
+            let allowed = pool.request_bytes.saturating_sub(self.bytes()) as u64;
+            let free = memory::unpromised_room().saturating_sub(margin(self.bytes()));
+            offer = allowed.min(offer.max(free));
+        }
+        offer.max(FEW_BYTES as u64)
     }
 
     /// Gets memory for a reply of `bytes` that the other node has refused to send, when this
     /// request had `offered` memory for it.
     ///
     /// # Errors
-    /// If the request must wait, or the reply is too large.
+    /// If the request must wait, the reply is too large, or this node has no memory for it.
     pub fn expect_reply(&mut self, bytes: u64, offered: u64) -> Result<()> {
-        let all = self.bytes().saturating_add(usize::try_from(bytes).unwrap_or(usize::MAX));
+        let more = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let all = self.bytes().saturating_add(more);
         if all > self.request_bytes() {
             return Err(self.fail(too_large(self.request_bytes())));
         }
         // If the offer was enough, the other node is short of memory itself, perhaps because it
         // waits for this one. A restart gives up this request's permit.
-        if bytes <= offered { Err(self.restart(all)) } else { self.cover(all) }
+        if bytes <= offered {
+            return Err(self.restart(all));
+        }
+        self.expect(more)?;
+        self.cover(all)
     }
 
     /// Counts a reply that has arrived, and gives back what was offered beyond it.
@@ -622,6 +631,11 @@ impl Long {
         let running = self.slice.map_or(Duration::ZERO, |slice| slice.begun.elapsed());
         self.lacked.is_none() && self.attained + running >= (self.deadline - self.begun) / 2
     }
+}
+
+/// The memory that must stay free for a request that has `bytes`: sending a reply copies a part.
+fn margin(bytes: usize) -> u64 {
+    bytes as u64 / 4
 }
 
 fn busy() -> Error {

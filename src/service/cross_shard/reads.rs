@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
-    admission::{WorkBudget, offload},
+    admission::{WorkBudget, budget, offload},
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
     service::{
@@ -153,6 +153,16 @@ fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
     batch_result_of(decode(answer)?).0.results.into_iter().map(found).collect()
 }
 
+/// The memory of the objects that this node builds for its replies to reads of elements.
+fn object_bytes(reads: &[&AtomicRead], done: &BatchResult) -> usize {
+    let of_read = |(read, result): (&&AtomicRead, &Completed)| {
+        let queries = read.keys().iter().filter_map(|(_, query, _)| query.as_ref());
+        let each = queries.map(|query| budget::object_bytes(query.value_type)).max();
+        each.unwrap_or(0) * result.items()
+    };
+    reads.iter().zip(&done.results).map(of_read).sum()
+}
+
 impl Frontend {
     /// Reads keys on another shard; `None` if the keyspace has moved to this one. There are no
     /// results if `work` must wait for the memory that they need.
@@ -255,6 +265,7 @@ impl Frontend {
                 let done;
                 (done, *value_bytes) = offload(8 * bytes, || batch_result_of(answer));
                 work.received(done.memory_bytes());
+                work.expect(object_bytes(reads, &done))?;
                 return Ok(Some(done));
             }
             match work.expect_reply(answer.needed_bytes, offered) {

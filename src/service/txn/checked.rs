@@ -29,6 +29,9 @@ type Check<'a> = &'a dyn Fn(&Extent<'_>, Right) -> Result<()>;
 const COMPARED_PER_STEP: usize = 8;
 /// The bytes of packed elements whose unpacking counts as one step of the budget.
 const PACKED_BYTES: usize = 16;
+/// The memory that a write needs for each element, besides its bytes: for its place in a tree, or
+/// for the nodes of the tree that its removal copies.
+const ELEMENT_BYTES: usize = 96;
 
 /// A transaction for a caller that may have rights to a part of the keyspace only.
 pub struct CheckedTxn<'a> {
@@ -121,6 +124,10 @@ impl<'a> CheckedTxn<'a> {
         });
         allowed?;
         budget::step(self.steps_of(&operation))?;
+        // The commit would refuse too many elements, but only after their tree was built.
+        let elements = operation.elements();
+        self.value_limit().check_elements(elements).map_err(|error| self.abort(error))?;
+        budget::reserve(elements * ELEMENT_BYTES)?;
         let done = match operation {
             Operation::Take { key, value_type, take } => {
                 self.take(&key, value_type, &take).map(Outcome::Collection)

@@ -206,6 +206,14 @@ pub struct QueryCost {
     pub bytes: usize,
 }
 
+impl QueryCost {
+    /// Whether an answer within `most_bytes` is possible. Only the number of elements can rule that
+    /// out, because `bytes` assumes that they have the average size.
+    pub fn may_fit(self, most_bytes: usize) -> bool {
+        self.steps.saturating_mul(ANSWERED_BYTES) <= most_bytes
+    }
+}
+
 impl CollectionQuery {
     /// Whether the type supports this read.
     pub fn is_valid(&self) -> bool {
@@ -358,8 +366,8 @@ impl CollectionQuery {
                 let count = if *repeats && len > 0 { count } else { count.min(len) };
                 fits(count)?;
                 let places = Random(*seed).places(count, *repeats, len);
-                let found = places.iter().filter_map(|&at| elements.scored(at..at + 1).next());
-                let found: Vec<_> = found.collect();
+                let mut found = Vec::with_capacity(places.len());
+                found.extend(places.iter().filter_map(|&at| elements.scored(at..at + 1).next()));
                 elements_of(&found, whole_of, most_bytes, |nth| elements.shared(places[nth]))?
             }
             Wanted::Scan { from, count } => {

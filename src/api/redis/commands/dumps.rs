@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::{
-    admission::budget,
+    admission::{Collection, budget},
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -61,7 +61,7 @@ fn dump(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// Encodes a value as a payload, and charges the request's budget for it.
 pub(super) fn encode(value: &Value) -> Result<Bytes, Reply> {
-    budget::reserve(value.bytes())?;
+    budget::reserve(value.bytes() + value.scratch_bytes())?;
     budget::step(value.bytes() / rdb::CHECKSUM_STEP_BYTES)?;
     Ok(rdb::encode(value))
 }
@@ -84,28 +84,38 @@ pub(super) fn read_whole_value(
         });
     }
     let Some(all) = txn.elements(key)? else { return Ok(Value::String(Bytes::new())) };
-    let names = || all.iter().map(|(element, _)| copied(element)).collect();
+    let names = || whole(&all, |element, _| Some(copied(element)));
     Ok(match found.value_type {
-        ValueType::List => Value::List(names()),
-        ValueType::Set => Value::Set(names()),
+        ValueType::List => Value::List(names()?),
+        ValueType::Set => Value::Set(names()?),
         ValueType::SortedSet => {
-            Value::SortedSet(all.iter().map(|(member, score)| (copied(member), score)).collect())
+            Value::SortedSet(whole(&all, |member, score| Some((copied(member), score)))?)
         }
-        ValueType::Stream => Value::Stream(names()),
+        ValueType::Stream => Value::Stream(names()?),
         ValueType::LargeHash if all.has_deadlines() => {
-            let fields = all.iter().filter_map(|(element, _)| Fields::new(element).next());
             let field = |one: Field<'_>| {
                 let deadline = all.field_deadline(one.name).flatten();
                 let expires = deadline.map(|at| date_of(at, date_ahead_ms));
                 (copied(one.name), copied(one.value), expires)
             };
-            Value::ExpiringHash(fields.map(field).collect())
+            Value::ExpiringHash(whole(&all, |element, _| Fields::new(element).next().map(field))?)
         }
         ValueType::LargeHash | ValueType::Hash | ValueType::String => {
-            let fields = all.iter().filter_map(|(packed, _)| Fields::new(packed).next());
-            Value::Hash(fields.map(|one| (copied(one.name), copied(one.value))).collect())
+            let field = |one: Field<'_>| (copied(one.name), copied(one.value));
+            Value::Hash(whole(&all, |element, _| Fields::new(element).next().map(field))?)
         }
     })
+}
+
+/// Converts all elements of a collection.
+fn whole<T>(
+    all: &Collection,
+    convert: impl Fn(&[u8], Score) -> Option<T>,
+) -> Result<Vec<T>, Reply> {
+    budget::reserve(all.len() * size_of::<T>())?;
+    let mut converted = Vec::with_capacity(all.len());
+    converted.extend(all.iter().filter_map(|(element, score)| convert(element, score)));
+    Ok(converted)
 }
 
 fn restore(arguments: &Arguments) -> Result<Plan, Reply> {

@@ -106,6 +106,13 @@ fn fields(picked: &CollectionResult) -> impl Iterator<Item = (Reply, Reply)> {
     })
 }
 
+/// A reply for each field, in a vector that never doubles.
+fn each_field<T>(picked: &CollectionResult, reply: impl Fn((Reply, Reply)) -> T) -> Vec<T> {
+    let mut all = Vec::with_capacity(picked.elements.len());
+    all.extend(fields(picked).map(reply));
+    all
+}
+
 /// The value of the only field that was asked for.
 fn value(mut picked: CollectionResult) -> Option<Bytes> {
     picked.elements.pop().map(|(value, _)| value)
@@ -134,18 +141,18 @@ fn hmget(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn hgetall(arguments: &Arguments) -> Result<Plan, Reply> {
-    Plan::look(&arguments[1], HASH, ALL, |picked| Reply::Map(fields(&picked).collect()))
+    Plan::look(&arguments[1], HASH, ALL, |picked| Reply::Map(each_field(&picked, |both| both)))
 }
 
 fn hkeys(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::look(&arguments[1], HASH, ALL, |picked| {
-        Reply::Array(fields(&picked).map(|(name, _)| name).collect())
+        Reply::Array(each_field(&picked, |(name, _)| name))
     })
 }
 
 fn hvals(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::look(&arguments[1], HASH, ALL, |picked| {
-        Reply::Array(fields(&picked).map(|(_, value)| value).collect())
+        Reply::Array(each_field(&picked, |(_, value)| value))
     })
 }
 
@@ -177,9 +184,9 @@ fn hrandfield(arguments: &Arguments) -> Result<Plan, Reply> {
     };
     Plan::look(&arguments[1], HASH, Wanted::Random { seed, count, repeats }, move |picked| {
         if has_values {
-            Reply::Pairs(fields(&picked).collect())
+            Reply::Pairs(each_field(&picked, |both| both))
         } else {
-            Reply::Array(fields(&picked).map(|(name, _)| name).collect())
+            Reply::Array(each_field(&picked, |(name, _)| name))
         }
     })
 }
@@ -203,7 +210,7 @@ fn hscan(arguments: &Arguments) -> Result<Plan, Reply> {
         }
     }
     Plan::scan(&arguments[1], HASH, scan, pattern, move |picked, pattern| {
-        let mut found = Vec::new();
+        let mut found = Vec::with_capacity((1 + usize::from(has_values)) * picked.elements.len());
         for (name, value) in fields(&picked) {
             if matches!(&name, Reply::Bulk(name) if pattern.matches(name)) {
                 found.push(name);

@@ -182,7 +182,7 @@ fn combine(how: Combination, keys: &[Bytes]) -> Result<Plan, Reply> {
     let keys = keys.to_vec();
     Plan::optimistic([], move |txn| {
         let sets = all_elements(txn, &keys, &[SET])?;
-        let members = share(&members_of(how, &sets)?)?;
+        let members = share(&members_of(how, &sets)?, false)?;
         Ok(Reply::Set(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect()))
     })
 }

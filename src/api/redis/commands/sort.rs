@@ -147,19 +147,21 @@ impl Options {
         let (skip, count) = self.limit.unwrap_or((0, -1));
         let skip = usize::try_from(skip).unwrap_or(0).min(all.len());
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len() - skip);
-        let copied = |places| all.range(places).map(Bytes::copy_from_slice).collect::<Vec<_>>();
+        let copied = |places| budget::collect(all.range(places).map(budget::copy));
         // A set has no defined order, so STORE sorts it alphabetically even with `BY nosort`.
         let is_set = all.value_type() == ValueType::Set;
         let by_name = self.keeps_order && is_set && self.to.is_some();
         if !self.keeps_order || by_name {
-            let sorted = self.sorted(txn, copied(0..all.len()), by_name)?;
+            let sorted = self.sorted(txn, copied(0..all.len())?, by_name)?;
             return Ok(sorted.into_iter().skip(skip).take(count).map(|(_, one)| one).collect());
         }
         if self.is_descending && !is_set {
             let end = all.len() - skip;
-            return Ok(copied(end - count..end).into_iter().rev().collect());
+            let mut elements = copied(end - count..end)?;
+            elements.reverse();
+            return Ok(elements);
         }
-        Ok(copied(skip..skip + count))
+        Ok(copied(skip..skip + count)?)
     }
 
     /// Sorts the elements by their weights. `by_name` forces an alphabetical order.

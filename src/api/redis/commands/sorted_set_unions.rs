@@ -128,7 +128,7 @@ fn combine(how: Combination, arguments: &Arguments) -> Result<Plan, Reply> {
     let union = Union::parse(how, &arguments[0], &arguments[1..], false)?;
     Plan::optimistic([], move |txn| {
         let sets = all_elements(txn, &union.keys, TYPES)?;
-        let found = share(&union.members(&sets)?)?;
+        let found = share(&union.members(&sets)?, union.has_scores)?;
         Ok(members(found, union.has_scores))
     })
 }

@@ -107,10 +107,17 @@ pub(crate) fn combined<'a>(
     Ok(found)
 }
 
-/// Copies members into one buffer, which they share.
-pub(crate) fn share(members: &[(&[u8], Score)]) -> Result<Vec<(Bytes, Score)>, Reply> {
+/// Copies members into one buffer, which they share, for a reply with or without their scores.
+pub(crate) fn share(
+    members: &[(&[u8], Score)],
+    has_scores: bool,
+) -> Result<Vec<(Bytes, Score)>, Reply> {
     let bytes = members.iter().map(|(member, _)| member.len()).sum();
     budget::reserve(bytes + members.len() * size_of::<(Bytes, Score)>())?;
+    // Without scores, the objects of the reply take the place of the copies.
+    if has_scores {
+        budget::expect_reply_of(ValueType::SortedSet, members.len(), bytes)?;
+    }
     let mut buffer = BytesMut::with_capacity(bytes);
     members.iter().for_each(|(member, _)| buffer.extend_from_slice(member));
     let mut rest = buffer.freeze();

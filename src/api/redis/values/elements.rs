@@ -132,14 +132,15 @@ pub(crate) fn store<'a>(
     let count = elements.len();
     // The elements may share their memory, and the packed value does not.
     budget::step(count)?;
-    budget::reserve(elements.clone().map(|(element, _)| element.len()).sum())?;
+    let bytes = elements.clone().map(|(one, _)| Elements::packed_bytes(value_type, one)).sum();
+    budget::reserve(bytes)?;
     let key = key.clone();
     txn.write(if count == 0 {
         Operation::Delete { key, if_version: None, return_previous: false }
     } else {
         Operation::Set {
             key,
-            value: Elements::pack_all(value_type, elements),
+            value: Elements::pack_with_capacity(value_type, elements, bytes),
             value_type,
             condition: Condition::None,
             ttl: Ttl::Never,

@@ -348,6 +348,11 @@ impl Value {
             }
     }
 
+    /// The memory that [`encode`] needs besides the payload.
+    pub(crate) fn scratch_bytes(&self) -> usize {
+        if let Self::Stream(elements) = self { stream::scratch_bytes(elements) } else { 0 }
+    }
+
     /// Whether it has no element, which no key can have.
     fn is_empty(&self) -> bool {
         match self {

@@ -52,6 +52,14 @@ fn listpacks<'a>(entries: &'a [&'a Bytes]) -> Vec<&'a [&'a Bytes]> {
     entries.chunk_by(joins).collect()
 }
 
+/// The memory that [`write()`] needs besides the payload, to sort the marks by group and consumer.
+pub(super) fn scratch_bytes(elements: &[Bytes]) -> usize {
+    let marks = elements.partition_point(|element| StreamMetadata::of(element).is_some());
+    // Twice each, because the vectors double.
+    let of_mark = size_of::<StreamMetadata<'_>>() + size_of::<EntryId>();
+    2 * (elements.len() * size_of::<&Bytes>() + marks * of_mark)
+}
+
 /// Writes a stream with its type. Returns the version that the payload needs.
 pub(super) fn write(out: &mut Writer, elements: &[Bytes]) -> u16 {
     let (marks, entries): (Vec<_>, Vec<_>) =
