@@ -6,7 +6,7 @@ that each accepts, and amplifies them. `sweep` runs the cases, and `measure` tak
 repeats cases in a spread keyspace.
 
 `sized_values`, `sized_calls` and `sized_cases` define cases of the same rows on small, medium and
-largest values. `full_sweep` runs them on a full node.
+largest values, and on long collections. `full_sweep` runs them on a full node.
 """
 
 import argparse
@@ -18,6 +18,7 @@ from pathlib import Path
 
 import busy_scripts
 import full_expire
+import full_forward
 import full_sweep
 import spread_cases
 from case import Case
@@ -71,6 +72,8 @@ def run(options: argparse.Namespace, home: Path, report: Report) -> None:
         full_sweep.run(binary, home / "full", report, is_selected, on_full_node)
         if is_selected(full_expire.TIME_ROW) and not options.size:
             full_expire.check_time(binary, home / "full", report)
+        if is_selected(full_forward.ROW) and not options.size:
+            full_forward.check(binary, home / "forward", report)
         if is_selected(full_expire.OLD_LOG_ROW) and not options.size and has_all_cases:
             full_expire.check_old_log(binary, home / "full", report)
     if options.full:

@@ -14,12 +14,14 @@ from fixtures import LIBRARY, SCRIPT
 from harness.installation import Installation
 from harness.resp import Client, ReplyError
 from harness.timeouts import eventually
-from sized_values import CREATE, SMALL, Size, numbered
+from sized_values import SMALL, Size, create, numbered
 
 LIMIT_MIB = 512
 #: Strings of this size take the memory that the keys of the cases leave. One more takes the rest.
 FILLER, LAST_FILLER = b"f" * 225_000, b"rest"
 FREE_BYTES = 2000
+#: More than a tiny element counts.
+ELEMENT_BYTES = 120
 PIPELINE_BYTES = 4_000_000
 START_SECONDS = 120
 
@@ -119,16 +121,17 @@ class FullNode(Installation):
         used = [key for key in map(numbered, range(self.used_keys)) if key in intact]
         ttls = self.send(["TTL", key] for key in used)
         self.send(["PERSIST", key] for key, ttl in zip(used, ttls, strict=True) if ttl >= 0)
-        tolerance = size.length // 100 if keeps_changes else 0
+        length = SMALL.length if kind == "hyperloglog" else size.length
+        length += ELEMENT_BYTES * (size.elements - 1)
+        tolerance = length // 100 if keeps_changes or size.is_long else 0
         changes = {key: abs((now or 0) - self.usage[key]) for key, now in self.usages(used).items()}
         intact -= {key for key, change in changes.items() if change > tolerance}
         if not any(changes[key] for key in intact & changes.keys()):
             self.used_keys = 0
         self.delete(sorted(present - intact - fillers))
         missing = [n for n in range(size.keys) if numbered(n) not in intact]
-        length = SMALL.length if kind == "hyperloglog" else size.length
         self.set_fillers(fillers, sum(self.usage.get(numbered(n), length + 1000) for n in missing))
-        self.send(one for n in missing for one in CREATE[kind](numbered(n), size.value(n)))
+        self.send(one for n in missing for one in create(kind, size, n))
         created = self.usages([*map(numbered, missing)])
         self.usage |= {key: usage for key, usage in created.items() if usage}
         self.set_fillers(fillers, 0)

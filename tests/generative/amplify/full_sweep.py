@@ -24,7 +24,7 @@ from harness.resp import ReplyError
 from harness.timeouts import TimedOut, eventually
 from report import Report
 from sized_cases import ALL_KEYS, ALL_KEYS_AND_WRITE, ALONE, CROWD_AND_WRITE, SizedCase, cases
-from sized_values import LARGEST, MEDIUM, NUMEROUS, SIZES, SMALL
+from sized_values import LARGEST, LONGEST, MEDIUM, NUMEROUS, SIZES, SMALL
 
 #: The row under which a failed restart is reported.
 REPLAY_ROW = "replay"
@@ -39,6 +39,8 @@ ALWAYS = {
     ("string", NUMEROUS): ("expire", ALL_KEYS),
     ("string", LARGEST): ("grpc.touch", ALL_KEYS_AND_WRITE),
     ("hash", LARGEST): ("hget", CROWD_AND_WRITE),
+    ("set", LONGEST): ("sinterstore", ALONE),
+    ("zset", LONGEST): ("zdiff", ALONE),
 }
 SAMPLE = 120
 #: One node and its clients mostly wait for each other, so `NODES` share a run of `MANY` cases.

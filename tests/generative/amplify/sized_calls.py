@@ -26,6 +26,8 @@ from traffic import channel
 
 #: A valid TTL in seconds or milliseconds, and a Unix time in 2065.
 FAR_FUTURE = 3_000_000_000
+#: These counts cover a long collection.
+LONG_COUNTS = dict(zip(redis_shapes.COUNTS, (b"2000000", b"-700000"), strict=True))
 #: A row for any kind of value has its main calls on these.
 MAIN_KINDS = ("string", "hash")
 #: A call with a value is a main one if its row writes, or sends the value to clients.
@@ -84,6 +86,11 @@ class Call:
 
     def has(self, *slots: Slot) -> bool:
         return any(slot.value in self.text for slot in slots)
+
+    def with_long_counts(self) -> "Call":
+        if self.method:
+            return self
+        return replace(self, template=tuple(LONG_COUNTS.get(one, one) for one in self.template))
 
     def filled(self, size: Size, key: int = 0, missing_key: int = 0) -> Any:
         """The request for the keys with these numbers."""

@@ -9,7 +9,17 @@ from functools import cached_property
 import grpc_shapes
 from exceptions import REFUSED
 from sized_calls import FAR_FUTURE, Call, Slot
-from sized_values import LARGEST, MEDIUM, NUMEROUS, SIZES, SMALL, VALUE_BYTES, Size, numbered
+from sized_values import (
+    CREATE_LONG,
+    LARGEST,
+    MEDIUM,
+    NUMEROUS,
+    SIZES,
+    SMALL,
+    VALUE_BYTES,
+    Size,
+    numbered,
+)
 
 TIMES, CLIENTS = 1000, 64
 #: The write beside a call. It has more bytes than a full node has free, so it evicts.
@@ -118,6 +128,9 @@ class SizedCase:
     def is_useful(self) -> bool:
         """Whether the call has this form, and the case shows more than another one."""
         call, form = self.call, self.form
+        if self.size.is_long:
+            is_on_elements = call.kind in CREATE_LONG and call.has(Slot.KEY)
+            return is_on_elements and form == ALONE and not call.has_value
         if self.size is NUMEROUS:
             is_plain = call.kind == "string" and not call.has_value
             if form != ALL_KEYS or not is_plain:
@@ -207,7 +220,8 @@ class SizedCase:
 
 def cases(call: Call) -> Iterator[SizedCase]:
     """A main call has every form in every size. Others run alone, and in one more medium case."""
-    every = (SizedCase(call, size, form) for size in SIZES for form in FORMS)
+    calls = {size: call.with_long_counts() if size.is_long else call for size in SIZES}
+    every = (SizedCase(calls[size], size, form) for size in SIZES for form in FORMS)
     possible = [case for case in every if case.is_useful]
     heavy = (case for case in possible if case.form != ALONE and case.size is MEDIUM)
     chosen = min(heavy, key=lambda case: case.rank, default=None)
