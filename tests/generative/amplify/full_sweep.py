@@ -30,6 +30,8 @@ from sized_values import LARGEST, LONGEST, MEDIUM, NUMEROUS, SIZES, SMALL
 REPLAY_ROW = "replay"
 #: A series ends at this size of the log. A node writes a snapshot at 1/8 of its disk.
 SERIES_BYTES = 2 << 30
+#: Tiny elements replay slowly, so their series ends earlier. Filling the node takes half of this.
+LONG_SERIES_BYTES = 640 << 20
 #: The node is killed at this peak, before it exhausts the host.
 KILL_MIB = 1500
 PROGRESS_SECONDS = 15
@@ -69,7 +71,8 @@ class FullSweep:
         reported = time.monotonic()
         for number, case in numbered:
             is_fit = self.run_case(case)
-            if not is_fit or self.node.disk_bytes() > self.series_bytes:
+            most_bytes = LONG_SERIES_BYTES if case.size.is_long else SERIES_BYTES
+            if not is_fit or self.node.disk_bytes() > min(most_bytes, self.series_bytes):
                 self.replay()
             if time.monotonic() > reported + PROGRESS_SECONDS or number == total:
                 reported = time.monotonic()

@@ -69,6 +69,8 @@ class Call:
     key_repeat: Repeat | None = None
     #: Whether the call uses the stored keys without naming them, as KEYS does.
     uses_all_keys: bool = False
+    #: Whether the same call also runs on strings.
+    is_generic: bool = False
     #: What discovery knows about the arguments of a Redis command.
     shape: Shape | None = None
 
@@ -134,7 +136,7 @@ def distinct(calls: list[Call]) -> list[Call]:
         if call.kind != STRING.name and call.text in on_strings:
             if not call.is_main or call.has_value:
                 continue
-            call = replace(call, is_main=call.kind in MAIN_KINDS)
+            call = replace(call, is_main=call.kind in MAIN_KINDS, is_generic=True)
         found.setdefault((call.kind, call.text), call)
     return list(found.values())
 

@@ -12,6 +12,7 @@ from sized_calls import FAR_FUTURE, Call, Slot
 from sized_values import (
     CREATE_LONG,
     LARGEST,
+    LONG,
     MEDIUM,
     NUMEROUS,
     SIZES,
@@ -129,6 +130,9 @@ class SizedCase:
         """Whether the call has this form, and the case shows more than another one."""
         call, form = self.call, self.form
         if self.size.is_long:
+            # These replace the collection, whose repair takes seconds.
+            if call.is_generic and call.writes and not (call.is_main and self.size is LONG):
+                return False
             is_on_elements = call.kind in CREATE_LONG and call.has(Slot.KEY)
             return is_on_elements and form == ALONE and not call.has_value
         if self.size is NUMEROUS:
