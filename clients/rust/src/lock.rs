@@ -255,6 +255,19 @@ async fn renew(
     }
 }
 
+/// Waits until the time that [`renew`] reports has passed.
+async fn expiry(mut changes: watch::Receiver<Option<Instant>>) {
+    loop {
+        // A new timer is pending at first, even if its time has passed.
+        let until = changes.borrow_and_update().filter(|until| Instant::now() < *until);
+        let Some(until) = until else { return };
+        tokio::select! {
+            () = sleep_until(until) => return,
+            changed = changes.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
 impl Lock {
     /// The token, which is higher than those of all earlier holders. Other systems can refuse a
     /// token that is lower than one they have seen.
@@ -276,14 +289,7 @@ impl Lock {
 
     /// Waits until the lock may be lost.
     pub async fn lost(&self) {
-        let mut changes = self.until.clone();
-        loop {
-            let Some(until) = *changes.borrow_and_update() else { return };
-            tokio::select! {
-                () = sleep_until(until) => return,
-                changed = changes.changed() => if changed.is_err() { return },
-            }
-        }
+        expiry(self.until.clone()).await;
     }
 
     /// The condition that this lock is held, for a transaction in the same keyspace.
@@ -298,5 +304,20 @@ impl Lock {
     pub async fn unlock(self) -> Result<(), ClientError> {
         drop(self.renewal);
         self.claim.release().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_expired_lock_is_lost_at_the_first_poll() {
+        let (until, changes) = watch::channel(Some(Instant::now() + Duration::from_secs(3600)));
+        assert_eq!(expiry(changes.clone()).now_or_never(), None);
+        until.send_replace(Some(Instant::now()));
+        assert_eq!(expiry(changes).now_or_never(), Some(()));
     }
 }
