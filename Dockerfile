@@ -59,7 +59,7 @@ FROM ${BINARY} AS build
 FROM scratch
 LABEL org.opencontainers.image.title="larder" \
       org.opencontainers.image.description="A replicated in-memory cache: acknowledged means on disk at a majority." \
-      org.opencontainers.image.version="0.6.0" \
+      org.opencontainers.image.version="0.7.0" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /image/larder /usr/local/bin/larder
 # Empty. A new volume mounted here inherits this owner, so that the node can write to it.
