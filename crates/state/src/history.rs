@@ -17,12 +17,10 @@
 //! 4. Within an entry, changes that will be beyond that limit keep no values: see
 //!    [`History::shed`].
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use triomphe::Arc;
 
 use super::{
     Elements, Extent, MAX_HISTORY_BYTES, PartitionSet, Position, Summary, ValueType, Versioned,
@@ -31,6 +29,7 @@ use super::{
     keyspace::{Keyspace, versioned},
     map::Record,
     partition,
+    prefetch::MOST_RECORDS,
     trimmed::{Floors, TrimmedKeys},
 };
 
@@ -384,7 +383,9 @@ impl History {
         match self.chunks.back_mut() {
             Some(chunk) if chunk.changes.len() < CHUNK => chunk.push(change),
             _ => {
-                let changes = Arc::new(VecDeque::with_capacity(CHUNK));
+                // The history of a transaction's copy lasts for one operation.
+                let capacity = if self.chunks.is_empty() { 1 } else { CHUNK };
+                let changes = Arc::new(VecDeque::with_capacity(capacity));
                 let mut chunk = Chunk { changes, partitions: PartitionSet::EMPTY };
                 chunk.push(change);
                 self.chunks.push_back(chunk);
@@ -407,6 +408,15 @@ impl History {
 
     /// Forgets the oldest changes until at most `limit` bytes are left.
     pub(super) fn trim(&mut self, limit: u64) {
+        // The oldest records have left the CPU's cache: see `prefetch`.
+        let mut left = self.bytes;
+        for change in self.iter().take(MOST_RECORDS / 2) {
+            if left <= limit {
+                break;
+            }
+            left -= change.counted();
+            change.before.iter().chain(&change.after).for_each(Record::touch);
+        }
         while self.bytes > limit
             && let Some(Chunk { changes: chunk, .. }) = self.chunks.front_mut()
         {

@@ -258,6 +258,11 @@ impl Keyspace {
         self.trees_of(key)?.map.get(key)
     }
 
+    /// Probably the key's record, found without a look at any record. Only for `prefetch`.
+    pub(super) fn guess(&self, key: &[u8]) -> Option<&Record> {
+        self.trees(self.is_divided().then(|| partition(key)))?.map.guess(key)
+    }
+
     /// A key's record, unless the key has expired at this time.
     pub(super) fn live(&self, key: &[u8], clock: UnixMillis) -> Option<&Record> {
         self.get(key).filter(|record| is_live(record, clock))
@@ -514,14 +519,16 @@ impl Keyspace {
         // `edit` borrows the whole keyspace, so the ghost table moves out meanwhile.
         let mut ghost = std::mem::take(&mut self.ghost);
         let (old, new, tree) = self.edit(self.place_of(key), |trees| {
-            let present = trees.map.get(key).map(|present| (present.order(), present.has_tree()));
-            let order = present.map_or(trees.next, |(order, _)| order);
-            let record = make(order);
-            let new = record.clone();
-            if let Some((_, had_tree)) = present {
-                let tree = (had_tree && !new.has_tree()).then(|| trees.collections.remove(order));
-                return (Some(trees.replace(record, 1)), new, tree.flatten());
+            if let Some(slot) = trees.map.get_mut(key) {
+                let new = make(slot.order());
+                let old = std::mem::replace(slot, new.clone());
+                let loses_tree = old.has_tree() && !new.has_tree();
+                let tree = loses_tree.then(|| trees.collections.remove(old.order()));
+                trees.follow_map(&old, new.clone(), 1);
+                return (Some(old), new, tree.flatten());
             }
+            let record = make(trees.next);
+            let new = record.clone();
             trees.next += 1;
             trees.insert_new(record, if ghost.take(hash(key)) { GHOST_MARK } else { 0 });
             (None, new, None)

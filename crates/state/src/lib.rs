@@ -69,6 +69,7 @@ mod operations;
 mod optimistic_txn;
 mod overdue;
 mod partitions;
+mod prefetch;
 mod sessions;
 mod shards;
 mod sizes;

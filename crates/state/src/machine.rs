@@ -168,6 +168,7 @@ impl Machine {
         // Each entry does a slice of the background work before its commands.
         self.divide_and_spread((!commands.is_empty()).then_some(passed_ms), &mut hash);
         self.expire_and_evict(commands.is_empty(), &mut hash);
+        self.prefetch(&commands);
         let mut applied = Vec::with_capacity(commands.len());
         for command in commands {
             applied.push(self.apply_metered(command, &mut hash));
@@ -341,6 +342,7 @@ impl Machine {
         let Some(keyspace) = self.visible(id) else { return Found::NoKeyspace };
         let wants_hints = keyspace.wants_hints() || self.group_wants_hints(id);
         let (mut access_hints, mut elements) = (Vec::new(), BTreeMap::new());
+        keyspace.prefetch(keys);
         let values = keys.iter().enumerate().map(|(place, key)| {
             let record = keyspace.live(key, self.clock)?;
             elements.extend(keyspace.elements(record).map(|found| (place, found.into_owned())));

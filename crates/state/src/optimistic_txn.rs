@@ -15,7 +15,8 @@
 mod merge;
 pub(super) mod repeatable;
 
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::collections::HashSet; // lookup only: `taken` has the order
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
 
@@ -50,7 +51,7 @@ pub struct OptimisticTxn {
     /// The keys that were loaded from `before` into `view`, in that order.
     taken: Vec<Bytes>,
     /// The same keys as a set.
-    is_taken: BTreeSet<Bytes>,
+    is_taken: HashSet<Bytes>, // lookup only: `taken` has the order
     /// All keys, with the writes so far. Only built if a caller asks for [`Self::view()`].
     whole: Option<View>,
     /// The state of each key before its first use. `None` after a *blind write*, which replaces the
@@ -106,7 +107,7 @@ impl OptimisticTxn {
             before,
             view,
             taken: Vec::new(),
-            is_taken: BTreeSet::new(),
+            is_taken: Default::default(),
             whole: None,
             read_set: BTreeMap::new(),
             blind_writes: Vec::new(),
@@ -437,7 +438,7 @@ impl OptimisticTxn {
     /// Records what a key has before its first use. An invalid key is always missing.
     fn add_to_read_set(&mut self, key: &Bytes) {
         if !self.read_set.contains_key(key) && validate_key(key).is_ok() {
-            self.take_key(key);
+            self.take_unread_key(key);
             let found = self.view.keyspace.live(key, self.view.clock);
             self.read_set.insert(key.clone(), Some(Test::unchanged(found)));
         }
@@ -445,7 +446,14 @@ impl OptimisticTxn {
 
     /// Loads a key from the snapshot into `view` at its first use, and records its deadline.
     fn take_key(&mut self, key: &Bytes) {
-        if !self.read_set.contains_key(key) && self.is_taken.insert(key.clone()) {
+        if !self.read_set.contains_key(key) {
+            self.take_unread_key(key);
+        }
+    }
+
+    /// The same for a key that is not in the read set.
+    fn take_unread_key(&mut self, key: &Bytes) {
+        if self.is_taken.insert(key.clone()) {
             self.taken.push(key.clone());
             self.view.take_key(&self.before, key);
             let found = self.before.keyspace.get(key).and_then(Record::deadline).map(UnixMillis);

@@ -186,23 +186,33 @@ impl Trees {
     }
 
     /// Replaces the record with the same key and order, and raises its mark by `marks`. Returns the
-    /// old record. A key that gains or loses its deadline changes its queue.
+    /// old record.
     pub(super) fn replace(&mut self, record: Record, marks: u8) -> Record {
+        let slot = self.map.get_mut(record.key()).expect("the replaced record exists");
+        let old = std::mem::replace(slot, record.clone());
+        self.follow_map(&old, record, marks);
+        old
+    }
+
+    /// The rest of [`Self::replace`], once the map has the new record. A key that gains or loses
+    /// its deadline changes its queue.
+    pub(super) fn follow_map(&mut self, old: &Record, record: Record, marks: u8) {
         let order = record.order();
         let expires = record.deadline().is_some();
-        let old = self.map.insert(record.clone()).expect("the replaced record exists");
         self.count_usage(&record, Usage::add);
-        self.count_usage(&old, Usage::subtract);
+        self.count_usage(old, Usage::subtract);
         let is_value_kept = old.shares_value_with(&record);
         self.released +=
             Keyspace::counted(if is_value_kept { old.key().len() } else { old.own_bytes() });
-        if old.deadline().is_some() {
-            self.deadlines.remove(&old);
+        if expires && old.deadline() == record.deadline() {
+            self.deadlines.replace(old, record.clone());
+        } else {
+            self.deadlines.remove(old);
+            if expires {
+                self.deadlines.insert(record.clone());
+            }
         }
-        if expires {
-            self.deadlines.insert(record.clone());
-        }
-        let (old_first, first) = (field_deadline_entry(&old), field_deadline_entry(&record));
+        let (old_first, first) = (field_deadline_entry(old), field_deadline_entry(&record));
         if old_first.as_ref().and_then(Record::deadline)
             != first.as_ref().and_then(Record::deadline)
         {
@@ -222,7 +232,6 @@ impl Trees {
             let mark = old_queue.records.remove(order).map_or(0, |(_, mark)| mark);
             other.records.insert(record, (mark + marks).min(MARK_MAX));
         }
-        old
     }
 
     /// Removes a key. Returns its record, its mark, and its elements if they are a tree.

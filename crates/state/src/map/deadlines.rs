@@ -20,8 +20,23 @@ struct DeadlineLeaf {
 /// The search key of a record in the tree: its deadline and the first `key_bytes` of its key, as
 /// bytes that sort like `order`. Separators need only a prefix of the key.
 fn place(record: &Record, key_bytes: usize) -> Vec<u8> {
-    let deadline = deadline(record) as u64 ^ 1 << 63;
-    [&deadline.to_be_bytes()[..], &record.key()[..key_bytes]].concat()
+    [&sortable(deadline(record))[..], &record.key()[..key_bytes]].concat()
+}
+
+/// Calls `search` with the whole [`place`] of a record, which for most keys fits on the stack.
+fn with_place<T>(record: &Record, search: impl FnOnce(&[u8]) -> T) -> T {
+    let (mut buffer, key) = ([0; 128], record.key());
+    let Some(whole) = buffer.get_mut(..size_of::<i64>() + key.len()) else {
+        return search(&place(record, key.len()));
+    };
+    let (first, rest) = whole.split_at_mut(size_of::<i64>());
+    first.copy_from_slice(&sortable(deadline(record)));
+    rest.copy_from_slice(key);
+    search(whole)
+}
+
+fn sortable(deadline: i64) -> [u8; 8] {
+    (deadline as u64 ^ 1 << 63).to_be_bytes()
 }
 
 fn deadline(record: &Record) -> i64 {
@@ -48,32 +63,38 @@ impl DeadlineIndex {
     /// # Panics
     /// If the record has no deadline.
     pub(crate) fn insert(&mut self, record: Record) -> Option<Record> {
-        let place = place(&record, record.key().len());
-        self.0.insert(&place, |leaf| match leaf.find(&record) {
-            Ok(at) => (Some(std::mem::replace(&mut leaf.records[at], record)), None),
-            Err(at) => (None, leaf.add(at, record)),
+        with_place(&record.clone(), |place| {
+            self.0.insert(place, |leaf| match leaf.find(&record) {
+                Ok(at) => (Some(std::mem::replace(&mut leaf.records[at], record)), None),
+                Err(at) => (None, leaf.add(at, record)),
+            })
         })
+    }
+
+    /// Replaces a record of the index by one with the same deadline and key.
+    pub(crate) fn replace(&mut self, old: &Record, new: Record) {
+        debug_assert_eq!(order(old), order(&new), "a record would be out of order");
+        let leaf = with_place(old, |place| self.0.leaf_mut(place));
+        let at = leaf.find(old).expect("the replaced record is in the index");
+        leaf.records[at] = new;
     }
 
     /// Removes the record with the same deadline and key. Returns `false` if the index has none.
     pub(crate) fn remove(&mut self, record: &Record) -> bool {
-        if record.deadline().is_none() {
-            return false;
-        }
-        let place = place(record, record.key().len());
-        // Look first: a miss must not copy shared nodes.
-        let Ok(at) = self.0.leaf(&place).find(record) else {
-            return false;
-        };
-        self.0.remove(&place, |leaf| {
-            leaf.records.remove(at);
-            trim(&mut leaf.records);
-        });
-        true
+        record.deadline().is_some()
+            && with_place(record, |place| {
+                // Look first: a miss must not copy shared nodes.
+                let Ok(at) = self.0.leaf(place).find(record) else { return false };
+                self.0.remove(place, |leaf| {
+                    leaf.records.remove(at);
+                    trim(&mut leaf.records);
+                });
+                true
+            })
     }
 
     pub(crate) fn first(&self) -> Option<&Record> {
-        self.iter().next()
+        self.0.first_leaf().records.first()
     }
 
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
@@ -91,7 +112,16 @@ impl DeadlineIndex {
 
 impl DeadlineLeaf {
     fn find(&self, record: &Record) -> Result<usize, usize> {
-        self.records.binary_search_by(|here| order(here).cmp(&order(record)))
+        // Each comparison is a cache miss. A record that is here is mostly the same allocation, and
+        // a new one mostly has the latest deadline.
+        if let Some(at) = self.records.iter().position(|here| here.is(record)) {
+            return Ok(at);
+        }
+        let wanted = order(record);
+        if self.records.last().is_none_or(|last| order(last) < wanted) {
+            return Err(self.records.len());
+        }
+        self.records.binary_search_by(|here| order(here).cmp(&wanted))
     }
 
     /// Adds a record. If the leaf was full, returns its new right neighbour: half of the records,

@@ -351,6 +351,11 @@ impl Record {
         Content::Shared(self.shared().map_or_else(|| Arc::new(stored.to_vec()), Arc::clone))
     }
 
+    /// Loads the header and the key into the CPU's cache.
+    pub(crate) fn touch(&self) {
+        std::hint::black_box(self.key().last().copied());
+    }
+
     /// Whether both are the same allocation.
     pub(crate) fn is(&self, other: &Self) -> bool {
         std::ptr::eq(self.0.heap_ptr(), other.0.heap_ptr())

@@ -74,6 +74,19 @@ impl RecordMap {
         leaf.find(key, fingerprint).map(|at| leaf.at(at))
     }
 
+    /// The first record with the key's fingerprint in its leaf, which is usually the key's own.
+    pub(crate) fn guess(&self, key: &[u8]) -> Option<&Record> {
+        let leaf = self.0.leaf(key);
+        leaf.find_by(fingerprint(key), |_| true).map(|at| leaf.at(at))
+    }
+
+    /// A key's record, to replace it by one with the same key. Copies shared nodes also if the key
+    /// is missing, so the caller should then insert it.
+    pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Record> {
+        let leaf = self.0.leaf_mut(key);
+        leaf.find(key, fingerprint(key)).and_then(|at| leaf.records[at].as_mut())
+    }
+
     /// Inserts a record and returns the previous one with the same key.
     pub(crate) fn insert(&mut self, record: Record) -> Option<Record> {
         let again = record.clone();
@@ -207,6 +220,11 @@ impl RecordLeaf {
     }
 
     fn find(&self, key: &[u8], fingerprint: u8) -> Option<usize> {
+        self.find_by(fingerprint, |record| record.key() == key)
+    }
+
+    /// The position of the first record that may have this fingerprint, and is wanted.
+    fn find_by(&self, fingerprint: u8, is_wanted: impl Fn(&Record) -> bool) -> Option<usize> {
         let pattern = LOW_BITS * u64::from(fingerprint);
         let (words, _) = self.fingerprints.as_chunks::<8>();
         for (number, word) in words[..self.len.div_ceil(8)].iter().enumerate() {
@@ -216,7 +234,7 @@ impl RecordLeaf {
             let mut equal = differ.wrapping_sub(LOW_BITS) & !differ & HIGH_BITS;
             while equal != 0 {
                 let at = number * 8 + equal.trailing_zeros() as usize / 8;
-                if self.get(at).is_some_and(|record| record.key() == key) {
+                if self.get(at).is_some_and(&is_wanted) {
                     return Some(at);
                 }
                 equal &= equal - 1;

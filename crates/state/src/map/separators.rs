@@ -18,10 +18,13 @@ pub(super) struct ByteSeparators {
 
 /// The first eight bytes as a number with the same order. Shorter strings are padded with zeros.
 fn head(bytes: &[u8]) -> u64 {
-    let mut word = [0; 8];
-    let n = bytes.len().min(8);
-    word[..n].copy_from_slice(&bytes[..n]);
-    u64::from_be_bytes(word)
+    match bytes.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word),
+        // A copy of unknown length would be a call.
+        None => {
+            (0..).zip(bytes).fold(0, |word, (at, byte)| word | u64::from(*byte) << (56 - 8 * at))
+        }
+    }
 }
 
 /// Length of the common prefix of two strings.
@@ -76,11 +79,14 @@ impl Separators for ByteSeparators {
         let Some((start, rest)) = key.split_at_checked(self.prefix) else {
             return if key < prefix { 0 } else { self.len() };
         };
-        if start != prefix {
+        if !prefix.is_empty() && start != prefix {
             return if start < prefix { 0 } else { self.len() };
         }
         let head = head(rest);
         let mut low = self.heads.partition_point(|here| *here < head);
+        if self.heads.get(low) != Some(&head) {
+            return low;
+        }
         let mut high = low + self.heads[low..].partition_point(|here| *here == head);
         while low < high {
             let middle = low.midpoint(high);

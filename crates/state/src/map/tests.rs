@@ -224,6 +224,7 @@ mod deadlines {
     enum Step {
         Insert(i64, u16, u64),
         Remove(i64, u16),
+        Replace(usize, u64),
         RemoveFirst(usize),
         Freeze,
     }
@@ -239,6 +240,7 @@ mod deadlines {
             20 => (deadline(), 0..300_u16, 0..100_u64)
                 .prop_map(|(at, key, version)| Step::Insert(at, key, version)),
             6 => (deadline(), 0..300_u16).prop_map(|(at, key)| Step::Remove(at, key)),
+            4 => (0..300_usize, 0..100_u64).prop_map(|(nth, version)| Step::Replace(nth, version)),
             1 => (1..300_usize).prop_map(Step::RemoveFirst),
             1 => Just(Step::Freeze),
         ];
@@ -265,6 +267,11 @@ mod deadlines {
                         let removed = model.remove(&(at, key(number)));
                         prop_assert_eq!(index.remove(&record), removed.is_some());
                     }
+                    Step::Replace(nth, version) => if let Some(old) = model.values_mut().nth(nth) {
+                        let new = old.with_deadline(version, old.deadline());
+                        index.replace(old, new.clone());
+                        *old = new;
+                    },
                     Step::RemoveFirst(count) => for _ in 0..count {
                         let first = index.first().cloned();
                         prop_assert_eq!(&first, &model.pop_first().map(|(_, record)| record));
@@ -284,6 +291,15 @@ mod deadlines {
                 prop_assert!(index.iter().rev().eq(model.values().rev()));
             }
         }
+    }
+
+    #[test]
+    fn keys_of_any_length_are_found() {
+        let record = |bytes| Record::new(&vec![7; bytes], b"", ValueType::String, 0, Some(1), 0);
+        let mut index = DeadlineIndex::default();
+        assert!((0..300).rev().all(|bytes| index.insert(record(bytes)).is_none()));
+        index.check_invariants();
+        assert!((0..300).all(|bytes| index.remove(&record(bytes))));
     }
 
     #[test]

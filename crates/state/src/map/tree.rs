@@ -123,6 +123,16 @@ impl<L: Leaf> Tree<L> {
         }
     }
 
+    pub(super) fn first_leaf(&self) -> &L {
+        let mut node = &*self.root;
+        loop {
+            match node {
+                Node::Leaf(leaf) => return leaf,
+                Node::Inner(inner) => node = &inner.children[0],
+            }
+        }
+    }
+
     /// The leaf for a key, to change without adding or removing records.
     pub(super) fn leaf_mut(&mut self, key: Key<'_, L>) -> &mut L {
         let mut node = own(&mut self.root, &mut self.copied);
