@@ -15,9 +15,10 @@
 //! recipient. A call that reaches the wrong node is refused, and the sender disconnects
 //! ([`Peers::note_refusal`]). `hello` also checks for that regularly ([`Peers::disconnect`]).
 //!
-//! Not here: checking the headers of others (`handshake`), and the stream that confirms reads
-//! (`connection`).
+//! Not here: checking the headers of others (`handshake`), and the stream of frequent calls
+//! (`connection`, `calls`).
 
+mod calls;
 pub(super) mod client;
 mod connection;
 pub mod handshake;

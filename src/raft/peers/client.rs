@@ -105,7 +105,7 @@ impl<'a> MemberClient<'a> {
 
     /// Sends a request that confirms reads, on the shared stream of the control connection.
     async fn confirm<Q: Streamed>(&self, request: Q, deadline: Instant) -> Result<Q::Answer> {
-        let call = self.connection(TrafficClass::Control)?.call(request);
+        let call = self.connection(TrafficClass::Control)?.call(request, 0);
         self.until(deadline, call).await?.map_err(|status| self.unavailable(&status))
     }
 
@@ -130,9 +130,11 @@ impl<'a> MemberClient<'a> {
     }
 
     /// Sends encoded commands to the leader in one message. Returns one result for each command.
+    /// `answer_bytes` is about the most that they can have together.
     pub async fn forward(
         &self,
         commands: Vec<EncodedCommand>,
+        answer_bytes: usize,
         deadline: Instant,
     ) -> Vec<Result<Applied>> {
         let count = commands.len();
@@ -145,7 +147,7 @@ impl<'a> MemberClient<'a> {
             commands: commands.into_iter().map(|command| command.bytes).collect(),
             timeout_ms: millis_left(deadline),
         };
-        let answer = match self.ask_leader(&request, deadline).await {
+        let answer = match self.ask_leader(request, answer_bytes, deadline).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };
@@ -155,10 +157,11 @@ impl<'a> MemberClient<'a> {
         answer.results.into_iter().map(|result| self.forwarded(result)).collect()
     }
 
-    /// Has the leader run transactions. Returns one result for each.
+    /// Has the leader run transactions. Returns one result for each, as [`Self::forward`] does.
     pub async fn run(
         &self,
         transactions: Vec<NumberedTxn>,
+        answer_bytes: usize,
         deadline: Instant,
     ) -> Vec<Result<TxnResult>> {
         let count = transactions.len();
@@ -172,7 +175,7 @@ impl<'a> MemberClient<'a> {
             changes: transactions.into_iter().map(encode).collect(),
             timeout_ms: millis_left(deadline),
         };
-        let answer = match self.ask_leader(&request, deadline).await {
+        let answer = match self.ask_leader(request, answer_bytes, deadline).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };
@@ -187,9 +190,14 @@ impl<'a> MemberClient<'a> {
     }
 
     /// Sends a message with writes to the leader.
-    async fn ask_leader<Q: Unary>(&self, request: &Q, deadline: Instant) -> Result<Q::Answer> {
-        let channel = self.connection(TrafficClass::Forward)?.channel.clone();
-        match timeout_at(deadline, peers::call(channel, request)).await {
+    async fn ask_leader<Q: Streamed>(
+        &self,
+        request: Q,
+        answer_bytes: usize,
+        deadline: Instant,
+    ) -> Result<Q::Answer> {
+        let call = self.connection(TrafficClass::Forward)?.call(request, answer_bytes);
+        match timeout_at(deadline, call).await {
             Ok(answer) => self.received(answer).map_err(|status| failed_forward(self.to, &status)),
             Err(_) => Err(Error::OutcomeUnknown(format!("{} did not respond in time", self.to))),
         }

@@ -1,16 +1,18 @@
-//! A connection to another node, with a standing stream for the calls that confirm reads.
+//! A connection to another node, with a standing stream for its frequent calls.
 //!
 //! # Purpose
 //! A gRPC call opens an HTTP/2 stream. That takes a packet for the headers, and several times the
-//! CPU time of a small message. So requests for a read index, and probes, share one stream
-//! instead, `Calls`. The other node answers them with the same methods, in any order.
+//! CPU time of a small message. So requests for a read index, probes and small forwarded writes
+//! share one stream of their connection instead, `Calls`. The other node answers them with the same
+//! methods, in any order.
 //!
 //! # Invariants
-//! - A call takes the stream only once the other node has accepted that. Until then, and with
-//!   release 0.5, it is a call of its own. So no call is ever sent twice.
+//! - A call takes the stream only once the other node has accepted that. Until then, and with a
+//!   release that does not know it there, it is a call of its own. So no call is ever sent twice.
 //! - The end of the stream fails its calls like a broken connection: they may have arrived.
-//! - All messages are small, and change nothing. Forwarded writes stay calls of their own: a large
-//!   response would delay the other calls, and a write that its sender gave up would still run.
+//! - A write that its sender gives up is cancelled, as a call of its own would be.
+//! - A large message, or one whose response may be large, is a call of its own. It would delay the
+//!   other calls, and the stream would keep its buffer.
 //!
 //! # Not here
 //! Deadlines and the meaning of errors (`client`), and the receiving half (`service`).
@@ -26,18 +28,31 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
 
 use super::{MAX_MESSAGE_BYTES, call};
-use crate::proto::{
-    Unary,
-    raft::{self as pb, call::Request, call_result::Response, peer_client::PeerClient},
+use crate::{
+    proto::{
+        Unary,
+        raft::{self as pb, call::Request, call_result::Response, peer_client::PeerClient},
+    },
+    threshold,
 };
 
 /// The most unanswered calls on a stream. Further ones are calls of their own.
 pub(super) const MAX_CALLS: usize = 256;
+/// The header by which a node says that its stream takes writes.
+pub(super) const TAKES_WRITES: &str = "larder-takes-writes";
+threshold! {
+    /// The most bytes of a write on the stream.
+    const MAX_REQUEST_BYTES = 64 * 1024, at least 64;
+    /// The most bytes that its response may be expected to have.
+    const MAX_ANSWER_BYTES = 1024 * 1024, at least 64;
+}
 /// The pause between the end of a stream and the next one.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// A request that may take the stream.
 pub(super) trait Streamed: Unary + Sized {
+    const WRITES: bool;
+
     fn into_request(self) -> Request;
 
     /// `None` for the response to another kind of request.
@@ -45,8 +60,10 @@ pub(super) trait Streamed: Unary + Sized {
 }
 
 macro_rules! streamed {
-    ($($request:ident = $kind:ident,)+) => {$(
+    ($($request:ident = $kind:ident, writes: $writes:literal;)+) => {$(
         impl Streamed for pb::$request {
+            const WRITES: bool = $writes;
+
             fn into_request(self) -> Request {
                 Request::$kind(self)
             }
@@ -59,8 +76,10 @@ macro_rules! streamed {
 }
 
 streamed! {
-    ReadIndexRequest = ReadIndex,
-    TermRequest = Term,
+    ReadIndexRequest = ReadIndex, writes: false;
+    TermRequest = Term, writes: false;
+    ForwardRequest = Forward, writes: true;
+    RunRequest = Run, writes: true;
 }
 
 /// One class of traffic to one node. Its stream ends after it, with the last response.
@@ -85,30 +104,52 @@ enum CallStream {
 #[derive(Debug)]
 enum Phase {
     Opening,
-    Open { waiting: BTreeMap<u64, Reply> },
+    Open { waiting: BTreeMap<u64, Reply>, takes_writes: bool },
     Ended,
 }
 
 type Reply = oneshot::Sender<Result<Response, Status>>;
-type Pending = oneshot::Receiver<Result<Response, Status>>;
+
+/// A call on the stream. Dropping it cancels a write that has no response yet.
+struct Pending {
+    id: u64,
+    response: oneshot::Receiver<Result<Response, Status>>,
+    /// Weak, because a call that waits must not keep the stream of a dropped connection open.
+    cancel_on: Option<mpsc::WeakSender<pb::Call>>,
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if let Some(calls) = self.cancel_on.take().and_then(|calls| calls.upgrade()) {
+            // The queue has room for a cancellation of each call.
+            drop(calls.try_send(pb::Call { id: self.id, request: Some(Request::Cancel(true)) }));
+        }
+    }
+}
 
 impl Connection {
     pub(super) fn new(channel: Channel) -> Self {
         Self { channel, stream: Mutex::new(CallStream::Paused(Instant::now())) }
     }
 
-    /// Sends a request, on the stream if possible, and waits for the response.
+    /// Sends a request, on the stream if possible, and waits for the response, which has about
+    /// `answer_bytes` at most.
     pub(super) async fn call<Q: Streamed>(
         self: Arc<Self>,
         request: Q,
+        answer_bytes: usize,
     ) -> Result<Q::Answer, Status> {
-        let pending = match self.send_on_stream(request) {
+        let is_large = Q::WRITES
+            && (MAX_ANSWER_BYTES.reached_if(answer_bytes > MAX_ANSWER_BYTES.get())
+                || MAX_REQUEST_BYTES.reached_if(request.encoded_len() > MAX_REQUEST_BYTES.get()));
+        let mut pending = match if is_large { Err(request) } else { self.send_on_stream(request) } {
             Ok(pending) => pending,
             Err(request) => return Box::pin(call(self.channel.clone(), &request)).await,
         };
-        // A call that waits must not keep the stream of a dropped connection open.
         drop(self);
-        let response = pending.await.map_err(|_| Status::unknown("this node is stopping"))??;
+        let response = (&mut pending.response).await;
+        pending.cancel_on = None;
+        let response = response.map_err(|_| Status::unknown("this node is stopping"))??;
         Q::answer(response).ok_or_else(|| Status::internal("the response is of another kind"))
     }
 
@@ -121,14 +162,16 @@ impl Connection {
             CallStream::Begun { calls, next_id, phase } => {
                 match &mut *phase.lock() {
                     Phase::Opening => return Err(request),
-                    Phase::Open { waiting } => {
+                    Phase::Open { takes_writes: false, .. } if Q::WRITES => return Err(request),
+                    Phase::Open { waiting, .. } => {
                         let slot = calls.try_reserve().ok().filter(|_| waiting.len() < MAX_CALLS);
                         let Some(slot) = slot else { return Err(request) };
-                        let (reply, pending) = oneshot::channel();
+                        let (reply, response) = oneshot::channel();
                         *next_id += 1;
                         waiting.insert(*next_id, reply);
                         slot.send(pb::Call { id: *next_id, request: Some(request.into_request()) });
-                        return Ok(pending);
+                        let cancel_on = Q::WRITES.then(|| calls.downgrade());
+                        return Ok(Pending { id: *next_id, response, cancel_on });
                     }
                     Phase::Ended => {}
                 }
@@ -139,14 +182,14 @@ impl Connection {
     }
 
     fn open(&self) -> CallStream {
-        let (calls, requests) = mpsc::channel(MAX_CALLS);
+        let (calls, requests) = mpsc::channel(2 * MAX_CALLS);
         let phase = Arc::new(Mutex::new(Phase::Opening));
         let (channel, shared) = (self.channel.clone(), phase.clone());
         tokio::spawn(async move {
             let ended = receive(channel, requests, &shared).await.err();
             let why = ended.as_ref().map_or("the node has ended the stream", Status::message);
             let last = std::mem::replace(&mut *shared.lock(), Phase::Ended);
-            if let Phase::Open { waiting } = last {
+            if let Phase::Open { waiting, .. } = last {
                 waiting.into_values().for_each(|reply| drop(reply.send(Err(Status::unknown(why)))));
             }
         });
@@ -161,8 +204,9 @@ async fn receive(
     phase: &Mutex<Phase>,
 ) -> Result<(), Status> {
     let mut client = PeerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    let mut results = client.calls(ReceiverStream::new(requests)).await?.into_inner();
-    *phase.lock() = Phase::Open { waiting: BTreeMap::new() };
+    let (headers, mut results, _) = client.calls(ReceiverStream::new(requests)).await?.into_parts();
+    let takes_writes = headers.contains_key(TAKES_WRITES);
+    *phase.lock() = Phase::Open { waiting: BTreeMap::new(), takes_writes };
     while let Some(result) = results.message().await? {
         let response = match result.response {
             Some(Response::Failure(pb::Failure { code, message, details })) => {
@@ -170,7 +214,7 @@ async fn receive(
             }
             response => response.ok_or_else(|| Status::internal("the response is empty")),
         };
-        if let Phase::Open { waiting } = &mut *phase.lock() {
+        if let Phase::Open { waiting, .. } = &mut *phase.lock() {
             // The caller may have given up.
             drop(waiting.remove(&result.id).map(|reply| reply.send(response)));
         }

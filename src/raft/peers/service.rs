@@ -10,11 +10,11 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
 
 use super::{
-    MAX_MESSAGE_BYTES,
-    connection::MAX_CALLS,
+    MAX_MESSAGE_BYTES, calls,
+    connection::TAKES_WRITES,
     handshake::Header,
     hello,
     host::PeerHost,
@@ -26,10 +26,7 @@ use crate::{
     error::{Error, NodeRef, Result},
     history::{Event, Position},
     observe::{Parents, ReadCount},
-    proto::raft::{
-        self as pb,
-        peer_server::{self, Peer as _},
-    },
+    proto::raft::{self as pb, peer_server},
     raft::{
         convert,
         error_texts::OUTCOME_IN_LOG,
@@ -91,27 +88,6 @@ impl PeerService {
         Ok((node, convert::vote_request_from_pb(request, own_vote).map_err(malformed)?))
     }
 
-    /// Runs one call of the stream `Calls`, which frequent calls share (`peers::connection`). A
-    /// failure becomes that call's result, and does not end the stream.
-    async fn answer(self, pb::Call { id, request }: pb::Call) -> Result<pb::CallResult, Status> {
-        use pb::{call::Request as Asked, call_result::Response as Answer};
-        let response = match request {
-            Some(Asked::ReadIndex(request)) => {
-                let answer = self.read_index(Request::new(request)).await;
-                answer.map(Response::into_inner).map(Answer::ReadIndex)
-            }
-            Some(Asked::Term(request)) => {
-                self.term(Request::new(request)).await.map(Response::into_inner).map(Answer::Term)
-            }
-            None => Err(Status::unimplemented("this node does not know the call")),
-        };
-        let response = response.unwrap_or_else(|status| {
-            let (message, details) = (status.message().into(), status.details().to_vec().into());
-            Answer::Failure(pb::Failure { code: status.code().into(), message, details })
-        });
-        Ok(pb::CallResult { id, response: Some(response) })
-    }
-
     fn vote_response(&self, answer: &VoteResponse<TypeConfig>) -> Response<pb::VoteResponse> {
         let from = self.host.identity();
         Response::new(pb::VoteResponse { from, ..convert::vote_response_to_pb(answer) })
@@ -168,9 +144,9 @@ impl peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<pb::Call>>,
     ) -> Result<Response<Self::CallsStream>, Status> {
-        let service = self.clone();
-        let calls = request.into_inner().map_ok(move |call| service.clone().answer(call));
-        Ok(Response::new(calls.try_buffer_unordered(MAX_CALLS).boxed()))
+        let mut response = Response::new(calls::answer(self.clone(), request.into_inner()).boxed());
+        response.metadata_mut().insert(TAKES_WRITES, MetadataValue::from_static("1"));
+        Ok(response)
     }
 
     async fn vote(

@@ -186,7 +186,7 @@ async fn a_call_on_the_stream_fails_as_one_of_its_own() {
     let connection = me.connection("1", TrafficClass::Control).unwrap();
     let refusal = async || {
         let request = pb::TermRequest { header: Some(me.header(11)) };
-        let status = connection.clone().call(request).await.unwrap_err();
+        let status = connection.clone().call(request, 0).await.unwrap_err();
         (status.code(), status.message().to_owned(), handshake::is_misdirected(&status))
     };
     let own = refusal().await;
@@ -194,6 +194,17 @@ async fn a_call_on_the_stream_fails_as_one_of_its_own() {
     while connection.streamed_calls() < 3 {
         assert_eq!(refusal().await, own);
     }
+
+    // Only small writes take the stream.
+    let forward = async |bytes| {
+        let commands = vec![vec![0; bytes].into()];
+        let header = Some(me.header(11));
+        let request = pb::ForwardRequest { header, commands, timeout_ms: 1, ..Default::default() };
+        let before = connection.streamed_calls();
+        let status = connection.clone().call(request, 0).await.unwrap_err();
+        (status.code(), connection.streamed_calls() - before)
+    };
+    assert_eq!([forward(1).await, forward(1 << 20).await], [(own.0, 1), (own.0, 0)]);
 
     // The end of the stream proves nothing about a call, so it must not look like a refusal.
     peer.stop().await;

@@ -52,11 +52,12 @@ pub(crate) trait Forward: Clone + Send + Sync + 'static {
     /// Its size in the message.
     fn bytes(&self) -> usize;
 
-    /// Sends a message, and returns a result for each part.
+    /// Sends a message, and returns a result for each part. They have about `answer_bytes` at most.
     fn send(
         node: &Node,
         leader: &NodeRef,
         parts: Vec<Self>,
+        answer_bytes: usize,
         deadline: Instant,
     ) -> impl Future<Output = Vec<Result<Self::Answer>>> + Send;
 }
@@ -72,9 +73,10 @@ impl Forward for EncodedCommand {
         node: &Node,
         leader: &NodeRef,
         commands: Vec<Self>,
+        answer_bytes: usize,
         deadline: Instant,
     ) -> Vec<Result<Applied>> {
-        node.client(leader).forward(commands, deadline).await
+        node.client(leader).forward(commands, answer_bytes, deadline).await
     }
 }
 
@@ -90,9 +92,10 @@ impl Forward for NumberedTxn {
         node: &Node,
         leader: &NodeRef,
         transactions: Vec<Self>,
+        answer_bytes: usize,
         deadline: Instant,
     ) -> Vec<Result<TxnResult>> {
-        node.client(leader).run(transactions, deadline).await
+        node.client(leader).run(transactions, answer_bytes, deadline).await
     }
 }
 
@@ -217,6 +220,7 @@ async fn send<T: Forward>(
     };
     let deadline = batch.iter().map(|f| f.deadline).max().unwrap_or_else(Instant::now);
     let parts = batch.iter().map(|f| f.part.clone()).collect();
+    let answer_bytes = batch.iter().map(|f| f.answer_bytes).sum();
     let replaced = async {
         while node.leader().is_none_or(|known| known.id == leader.id) {
             sleep(LEADER_POLL).await;
@@ -226,7 +230,7 @@ async fn send<T: Forward>(
     };
     tokio::select! {
         biased;
-        results = T::send(node, &leader, parts, deadline) => results,
+        results = T::send(node, &leader, parts, answer_bytes, deadline) => results,
         () = replaced => {
             let why = format!("{leader} leads no more, and has not replied");
             batch.iter().map(|_| Err(Error::OutcomeUnknown(why.clone()))).collect()
