@@ -32,7 +32,7 @@ use tokio::{
 
 use self::{lifecycle::Lifecycle, own_thread::OwnThread, security::Security};
 use crate::{
-    admission::{Heartbeat, PortGroup, accounts},
+    admission::{Heartbeat, PortGroup, accounts, event_loop::blocking},
     api,
     cluster::{self, ReplicaSource, bootstrap::record_file::RecordFile, self_check::MissingVoters},
     config::{MIN_HISTORY_BYTES, ServeConfig, Settings},
@@ -178,8 +178,8 @@ pub struct Server {
     stop_clients: watch::Sender<bool>,
     /// Set when `joining` ends on its own.
     ended: watch::Receiver<Option<StopReason>>,
-    /// Runs `joining` and the port for other nodes.
-    _raft: OwnThread,
+    /// Runs `joining`, the port for other nodes, and the connections of clients.
+    _event_loop: OwnThread,
     /// Runs the port for probes.
     _probes: OwnThread,
 }
@@ -326,6 +326,7 @@ fn open_data(
         on_sync: Some(Arc::new(move |sync: store::SyncReport| {
             counted.log_sync.observe(sync.records, sync.bytes, sync.duration);
         })),
+        on_wait: |wait| blocking(wait),
         group: raft::GROUP,
         disk_limit: DiskLimit(config.settings.disk_limit.map(|size| size.0)),
         tail_bytes: accounts::LOG_TAIL.bytes(config.memory_limit_bytes).min(defaults.tail_bytes),
@@ -446,7 +447,8 @@ impl Server {
             serving.spawn(warn_of_shared_databases(router.clone(), security.access.clone()));
         }
         let routed = Routed::new(router);
-        let heartbeat = Heartbeat::start();
+        let ((raft, event_loop), probes) = (OwnThread::start_loop()?, OwnThread::start("probes")?);
+        let heartbeat = Heartbeat::start(raft.handle().clone());
         let view = NodeView::new(
             host.clone(),
             peers.clone(),
@@ -468,7 +470,6 @@ impl Server {
             drain: Duration::ZERO,
             group: PortGroup::default(),
         };
-        let (raft, probes) = (OwnThread::start("raft")?, OwnThread::start("probes")?);
         let Listeners { client, peer, http, redis, redis_cluster } = listeners;
         let serving_peers =
             raft::serve_peers(raft.adopt(peer)?, host.clone(), peer_options, pending());
@@ -497,6 +498,7 @@ impl Server {
             metrics: metrics.clone(),
             security,
             connections,
+            event_loop,
         };
         let of_cluster = redis_cluster.map(|listener| {
             let port = listener.local_addr().map_or(0, |address| address.port());
@@ -541,7 +543,7 @@ impl Server {
             serving_clients,
             stop_clients,
             ended,
-            _raft: raft,
+            _event_loop: raft,
             _probes: probes,
         })
     }

@@ -67,6 +67,7 @@ pub use self::{
     footprint::Footprint,
     stalls::{ClientsTurn, HeldReply, HeldRequest, Shortage},
 };
+use super::EventLoop;
 use crate::memory::{Level, SocketCharge};
 
 /// A connection ends after this many wrong tokens.
@@ -89,6 +90,7 @@ struct GroupState {
     /// The coarse clock of [`isolation`].
     intervals: AtomicU64,
     files: OnceLock<FileShare>,
+    event_loop: OnceLock<EventLoop>,
     budget: Budget,
     /// The number of connections whose [`receive_queues`] were widened.
     widened: AtomicUsize,
@@ -96,6 +98,18 @@ struct GroupState {
     level: watch::Sender<Level>,
     /// Notified at each measurement that finds no memory to lend.
     spent: Notify,
+}
+
+impl PortGroup {
+    /// Serves the connections of all ports as guests of a loop. Only the first call counts.
+    pub fn serve_on(&self, event_loop: EventLoop) {
+        let _ = self.0.event_loop.set(event_loop);
+    }
+
+    /// `None` if the connections stay on the runtime of their port.
+    pub fn event_loop(&self) -> Option<&EventLoop> {
+        self.0.event_loop.get()
+    }
 }
 
 /// The open connections of one port.

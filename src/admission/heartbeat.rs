@@ -1,13 +1,16 @@
 //! Notices when the threads that serve clients are blocked.
 //!
 //! Health probes have a thread of their own, so they get responses even when clients get none. A
-//! task on the clients' runtime therefore records the time at regular intervals, and the probes
-//! check its age.
+//! task therefore visits the pool and the event loop at regular intervals and records the time. The
+//! probes check its age.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep},
+};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Most Redis clients have given up after this time.
@@ -15,17 +18,20 @@ const NOT_READY: Duration = Duration::from_secs(3);
 /// After this time, only a restart helps. Load alone never delays a task for so long.
 const NOT_ALIVE: Duration = Duration::from_secs(60);
 
-/// The time at which a task of a runtime last ran.
+/// The time at which both runtimes last ran a task.
 #[derive(Debug, Clone)]
 pub struct Heartbeat(Arc<Mutex<Instant>>);
 
 impl Heartbeat {
-    /// Starts the task on the current runtime. The task ends with the last clone of the result.
-    pub fn start() -> Self {
+    /// Watches the current runtime and another one. The task ends with the last clone of the
+    /// result.
+    pub fn start(other: Handle) -> Self {
         let last = Arc::new(Mutex::new(Instant::now()));
         let weak = Arc::downgrade(&last);
         tokio::spawn(async move {
-            while let Some(last) = weak.upgrade() {
+            while other.spawn(async {}).await.is_ok()
+                && let Some(last) = weak.upgrade()
+            {
                 *last.lock() = Instant::now();
                 drop(last);
                 sleep(INTERVAL).await;
@@ -73,13 +79,14 @@ mod tests {
     #[test]
     fn a_blocked_runtime_is_noticed_and_so_is_its_recovery() {
         let clients = Builder::new_current_thread().enable_time().build().unwrap();
-        let heartbeat = clients.block_on(async { Heartbeat::start() });
+        let heartbeat = clients.block_on(async { Heartbeat::start(Handle::current()) });
         assert_eq!(heartbeat.why_not_ready(), None);
         // No thread drives the runtime meanwhile.
         while heartbeat.why_not_ready().is_none() {
             std::thread::park_timeout(INTERVAL);
         }
-        clients.block_on(yield_now());
-        assert_eq!(heartbeat.why_not_ready(), None);
+        while heartbeat.why_not_ready().is_some() {
+            clients.block_on(yield_now());
+        }
     }
 }

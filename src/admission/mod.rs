@@ -10,6 +10,7 @@
 //! | `response_budget` | responses that clients have not read |
 //! | `soft_limit` | what a node can drop: messages, tracked keys and invalidations |
 //! | `work`, `collection` | the time and the memory of one running request |
+//! | [`event_loop`] | the time that clients take from Raft on the thread that they share |
 //! | `large_writes` | the wait for the memory of a large write |
 //! | `heartbeat` | nothing; it notices when the threads that serve clients are blocked |
 //!
@@ -25,6 +26,7 @@ pub mod accounts;
 mod backlog;
 mod collection;
 mod connections;
+pub mod event_loop;
 mod heartbeat;
 mod large_writes;
 mod overdraft;
@@ -40,6 +42,7 @@ pub use connections::{
     InProgress, Loan, PortGroup, Shortage, StreamPlace, socket,
 };
 pub(crate) use connections::{Connections, ReceiveQueues};
+pub use event_loop::EventLoop;
 pub use heartbeat::Heartbeat;
 pub use large_writes::{transfer_time, wait_for_memory};
 pub use permits::{

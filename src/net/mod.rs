@@ -18,6 +18,7 @@ mod one_task;
 mod port;
 mod redis;
 mod tls;
+mod when_woken;
 
 pub use larder_client::net::{
     ClientTls, CoalescingWriter, Connector, DialError, DialTls, HostPort, Resolver, Stream,

@@ -10,7 +10,7 @@
 //! requests in flight first. A connection that is *cut off* closes at once. A *refused* connection
 //! has lost its slot before its first request, so none of its requests runs.
 
-use std::{future::pending, io, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::OptionFuture};
 use socket2::{SockRef, TcpKeepalive};
@@ -26,8 +26,12 @@ use super::{
     http::Protocol,
     linger,
     tls::{self, PortTls},
+    when_woken::when_woken,
 };
-use crate::admission::{Connection, Connections, Footprint, PortGroup, ReceiveQueues, socket};
+use crate::admission::{
+    Connection, Connections, EventLoop, Footprint, PortGroup, ReceiveQueues, event_loop::on_pool,
+    socket,
+};
 
 /// How long the TLS handshake may take. The client's first byte may take any time, because pools
 /// open connections that they need later. At the port's connection limit, such a silent connection
@@ -79,17 +83,22 @@ pub async fn serve<P: Protocol>(
     let mut tasks = JoinSet::new();
     let mut shutdown = pin!(shutdown);
     let mut queues = ReceiveQueues::new(footprint);
+    let event_loop = options.group.event_loop();
     loop {
         queues.resize(&listener, tasks.len());
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = accept(&listener, event_loop) => accepted,
             Some(_) = tasks.join_next() => continue,
             () = &mut shutdown => break,
         };
         match accepted {
             Ok((stream, address)) => {
                 let connection = port.open(address);
-                tasks.spawn(run(stream, connection, Arc::clone(&protocol), Arc::clone(&options)));
+                let served = run(stream, connection, Arc::clone(&protocol), Arc::clone(&options));
+                match event_loop {
+                    Some(event_loop) => tasks.spawn(event_loop.host(served)),
+                    None => tasks.spawn(served),
+                };
             }
             Err(error) => accept_failed(&error).await,
         }
@@ -97,6 +106,16 @@ pub async fn serve<P: Protocol>(
     drop(listener);
     port.close();
     while tasks.join_next().await.is_some() {}
+}
+
+async fn accept(
+    listener: &TcpListener,
+    event_loop: Option<&EventLoop>,
+) -> io::Result<(TcpStream, SocketAddr)> {
+    match event_loop {
+        Some(event_loop) => event_loop.accept(listener).await,
+        None => listener.accept().await,
+    }
 }
 
 /// The task of a connection.
@@ -113,7 +132,7 @@ fn run(
                 // A connection that is refused and cut off at once still sends its refusal.
                 biased;
                 () = serve_connection(stream, first, &*protocol, &connection, &options) => {}
-                () = connection.cut() => {}
+                () = when_woken(connection.cut()) => {}
             }
         }
         connection.closed();
@@ -236,7 +255,8 @@ async fn negotiate_tls(
 ) -> Result<Stream, Refused> {
     match &options.tls {
         Some(tls) if PortTls::starts_handshake(first_byte) => {
-            let stream = Box::pin(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await??;
+            let stream =
+                Box::pin(on_pool(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)))).await??;
             connection.uses_tls(tls::names(&stream), tls.is_of_node(&stream));
             Ok(stream)
         }
@@ -258,14 +278,14 @@ async fn serve_requests(
     let mut http = pin!(protocol.connection(stream, connection));
     // With jitter, so that clients that connected together do not all reconnect together.
     let age = protocol.max_age().map(|age| time::sleep(age.mul_f64(rand::random_range(0.9..1.1))));
-    let age = age.map(|age| Box::pin(age).fuse());
+    let age = age.map(|age| Box::pin(when_woken(age)).fuse());
     let (mut refused, mut age) = (OptionFuture::from(refused), OptionFuture::from(age));
     let mut is_trusted = true;
     // The protocol's result, or `None` if this node ends the connection.
     let mut ended = loop {
         tokio::select! {
             ended = &mut http => break Some(ended),
-            () = connection.ended() => break None,
+            () = when_woken(connection.ended()) => break None,
             Some(()) = &mut refused => {
                 is_trusted = false;
                 connection.end("its certificate is no longer trusted");

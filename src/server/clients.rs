@@ -7,7 +7,7 @@ use tokio::{net::TcpListener, sync::watch};
 
 use super::{DRAIN, files::Connections, security::Security, stopped};
 use crate::{
-    admission::Admission,
+    admission::{Admission, EventLoop},
     api,
     config::ServeConfig,
     error::Result,
@@ -29,6 +29,7 @@ pub(super) struct Served {
     pub(super) security: Security,
     /// The most connections to each port.
     pub(super) connections: Connections,
+    pub(super) event_loop: EventLoop,
 }
 
 /// Serves the ports until `stop` is set.
@@ -39,13 +40,14 @@ pub(super) fn serve(
     redis: api::redis::Listeners,
     stop: &watch::Sender<bool>,
 ) -> impl Future<Output = Result<()>> + Send + use<> {
-    let Served { cache, cluster, metrics, security, connections } = served;
+    let Served { cache, cluster, metrics, security, connections, event_loop } = served;
     let Security { access, client_port: tls, .. } = security;
     let Connections { clients: connections, share, .. } = connections;
     let limits = limits(config, connections);
     let admission = Admission::new(&limits, metrics.clone());
     let group = admission.ports.clone();
     group.share_files(share);
+    group.serve_on(event_loop);
     let view = cluster.clone();
     let pressure = group.clone().follow_memory();
     let isolation = group.clone().disconnect_while(move || view.is_cut_off());

@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{StopReason, storage};
 use crate::{
-    admission::accounts,
+    admission::{accounts, event_loop::blocking},
     cluster::{
         self, OnMajorityLost, ReplicaSource,
         bootstrap::{
@@ -88,7 +88,7 @@ impl Lifecycle {
                 return self.reformat(identity, "it was removed before it joined").await;
             }
         };
-        self.record_file.write(cluster);
+        blocking(|| self.record_file.write(cluster));
         self.peers.bind(cluster);
         let is_founder = founders.is_some();
         let options = raft::Options {
@@ -267,8 +267,10 @@ impl Lifecycle {
 
     /// Formats the data directory for a new member. The log must be closed.
     async fn reformat(&self, mut identity: IdentityFile, why: &'static str) -> Result<StopReason> {
-        self.snapshots.close();
-        self.record_file.delete();
+        blocking(|| {
+            self.snapshots.close();
+            self.record_file.delete();
+        });
         let incarnation = super::new_incarnation(&self.config);
         tokio::task::spawn_blocking(move || identity.reformat(incarnation))
             .await
@@ -328,7 +330,7 @@ impl Lifecycle {
 /// Returns once the path of the data directory no longer leads to the directory that was opened.
 async fn until_dir_replaced(place: &OpenedDir) {
     let mut looks = interval(LOOK_INTERVAL);
-    while !place.is_replaced() {
+    while !blocking(|| place.is_replaced()) {
         looks.tick().await;
     }
 }

@@ -1,16 +1,15 @@
-//! Threads that the work of clients cannot keep busy: one for Raft, and one for probes.
-//!
-//! An entry passes through many small tasks: the proposer, openraft's core, the connections of the
-//! other nodes. On a runtime with several threads, each of them can wake another thread, which
-//! costs more than the task itself. On one thread of their own, they take turns without that.
-//! Clients also cannot delay heartbeats and probes, because their tasks run on other threads.
+//! The runtimes that a node owns: its [event loop](crate::admission::event_loop), and a thread for
+//! probes, which answers even if the loop does not.
 
 use tokio::{
     net::TcpListener,
     runtime::{Builder, Handle, Runtime},
 };
 
-use crate::error::{Error, Result};
+use crate::{
+    admission::EventLoop,
+    error::{Error, Result},
+};
 
 /// A runtime with one thread. Ends with its owner, without waiting for tasks.
 pub(super) struct OwnThread {
@@ -20,24 +19,29 @@ pub(super) struct OwnThread {
 }
 
 impl OwnThread {
-    /// Starts the thread.
+    /// Starts a thread with this name.
     ///
     /// # Errors
     /// `Unavailable` if the process may have no more threads.
     pub(super) fn start(name: &str) -> Result<Self> {
-        // The runtime for a single thread would make a system call at each wake-up from another
-        // thread, even while it runs.
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name(name)
-            .enable_all()
-            .build()
-            .map_err(|error| {
-                Error::Unavailable(format!(
-                    "cannot start the thread {name:?}: {error}; raise the limit on threads"
-                ))
-            })?;
-        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+        // A `current_thread` runtime would need a thread that drives it.
+        let runtime =
+            Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
+        runtime.map(Self::of).map_err(|error| cannot_start(name, &error))
+    }
+
+    /// Starts an event loop, whose pool is the current runtime.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub(super) fn start_loop() -> Result<(Self, EventLoop)> {
+        let (event_loop, runtime) =
+            EventLoop::start().map_err(|error| cannot_start("loop", &error))?;
+        Ok((Self::of(runtime), event_loop))
+    }
+
+    fn of(runtime: Runtime) -> Self {
+        Self { handle: runtime.handle().clone(), runtime: Some(runtime) }
     }
 
     /// Where the tasks of this thread are spawned.
@@ -55,6 +59,12 @@ impl OwnThread {
         let adopted = listener.into_std().and_then(TcpListener::from_std);
         adopted.map_err(|error| Error::Unavailable(format!("cannot watch a socket: {error}")))
     }
+}
+
+fn cannot_start(name: &str, error: &std::io::Error) -> Error {
+    Error::Unavailable(format!(
+        "cannot start the thread {name:?}: {error}; raise the limit on threads"
+    ))
 }
 
 impl Drop for OwnThread {

@@ -20,7 +20,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 use crate::{
-    admission::{Admission, Connection, ITEM_BYTES, ResponsePermit, WorkBudget, offload},
+    admission::{
+        Admission, Connection, ITEM_BYTES, ResponsePermit, WorkBudget, event_loop, offload,
+    },
     error::{Error, Rejection, Result},
     observe::{Metrics, Parents},
     proto::link::{self as pb, Call, Reply, call::Request},
@@ -122,12 +124,12 @@ impl Answering {
             async move {
                 while let Some(arrival) = arrivals.next().await {
                     let (this, stream) = (Arc::clone(&this), Arc::clone(&stream));
-                    tokio::spawn(async move { this.reply(arrival, &stream).await });
+                    event_loop::spawn(async move { this.reply(arrival, &stream).await });
                 }
             }
         };
         let stopping = self.stopping.child_token();
-        tokio::spawn(async move {
+        event_loop::spawn(async move {
             let announce = async {
                 stopping.cancelled().await;
                 // A reply with id 0 tells the caller that this node is stopping.

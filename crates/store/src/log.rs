@@ -160,6 +160,7 @@ impl Log {
         let probe = options.space_probe.clone().unwrap_or_else(|| options.disk_limit.probe());
         let shared = Arc::new(Shared {
             queue: Queue::new(options.waiting_bytes),
+            on_wait: options.on_wait,
             memory: Mutex::new(memory),
             marker,
             space: SpaceWatch::new(dir, space, probe),
@@ -202,7 +203,7 @@ impl Log {
         }
         let shared = &self.inner.shared;
         let bytes = records.iter().map(cost).sum();
-        let waiting = match shared.queue.enter_for_append(bytes) {
+        let waiting = match shared.queue.enter_for_append(bytes, shared.on_wait) {
             Ok(waiting) => waiting,
             Err(failure) => return refuse(done, failure.error()),
         };
@@ -340,7 +341,11 @@ impl Log {
                     }
                     to.min(memory.tail_from())
                 };
-                let hole = shared.segments.read(at, on_disk_to, &mut budget, &mut found)?;
+                let mut hole = Ok(None);
+                (shared.on_wait)(&mut || {
+                    hole = shared.segments.read(at, on_disk_to, &mut budget, &mut found);
+                });
+                let hole = hole?;
                 if overtaken(&shared.memory.lock(), at) {
                     continue 'again;
                 }

@@ -52,11 +52,13 @@ pub use self::{
     presence::Presence,
 };
 use self::{
-    offload::leave_runtime,
     pool::ThreadPermit,
     slices::{SLICE, Slice},
 };
-use super::{Connection, ResponsePermit, response_budget::SMALL_RESPONSE_BYTES, wait_for_memory};
+use super::{
+    Connection, ResponsePermit, event_loop::blocking, response_budget::SMALL_RESPONSE_BYTES,
+    wait_for_memory,
+};
 use crate::{
     context::Ctx,
     error::{Error, Result},
@@ -235,7 +237,7 @@ impl WorkBudget {
         }
         // Long work may read a frozen copy of the state, which retains replaced values.
         let _hold = Hold::frozen();
-        leave_runtime(|| {
+        blocking(|| {
             // A failure is stored, and the first checkpoint returns it.
             drop(self.next_slice());
             let done = run(self);

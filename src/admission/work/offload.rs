@@ -5,13 +5,12 @@
 
 use std::{future::poll_fn, pin::pin};
 
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::Semaphore,
-    task::block_in_place,
-};
+use tokio::sync::Semaphore;
 
-use crate::threshold;
+use crate::{
+    admission::event_loop::{blocking, is_on_loop},
+    threshold,
+};
 
 threshold! {
     /// A little more than the largest value. Copying or encoding it takes about a millisecond.
@@ -19,21 +18,14 @@ threshold! {
 }
 /// What handling an argument or an element costs, as bytes that could be copied meanwhile.
 pub const ITEM_BYTES: usize = 512;
-/// The threads that offloaded work may keep. Further work runs where it is.
+/// The threads that offloaded work may keep. Further work runs where it is, unless that
+/// is the event loop.
 static THREADS: Semaphore = Semaphore::const_new(64);
-
-/// Runs `work`, while another thread takes over the tasks of this one.
-pub(super) fn leave_runtime<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
-        _ => work(),
-    }
-}
 
 /// Runs work on this many bytes. If they are many, other connections do not wait for it.
 pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     match LARGE_BYTES.reached_if(bytes >= LARGE_BYTES.get()).then(|| THREADS.try_acquire()) {
-        Some(Ok(_thread)) => leave_runtime(work),
+        Some(thread) if thread.is_ok() || is_on_loop() => blocking(work),
         _ => work(),
     }
 }

@@ -17,7 +17,7 @@ use futures::{
     future::{BoxFuture, OptionFuture},
     join,
 };
-use tokio::{net::TcpListener, runtime::Handle, time::Instant};
+use tokio::{net::TcpListener, time::Instant};
 
 use super::{
     commands::client_command::{self, CLIENT},
@@ -132,12 +132,12 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
     let answering = Arc::downgrade(&node);
     node.cluster
         .on_redis(Box::new(move |from, words| answer_member(&*answering.upgrade()?, from, words)));
-    let (running, runtime) = (Arc::downgrade(&node), Handle::current());
+    let running = Arc::downgrade(&node);
     node.cluster.on_run(Box::new(move |transactions, deadline| {
-        let (running, runtime, count) = (running.upgrade(), runtime.clone(), transactions.len());
+        let (running, count) = (running.upgrade(), transactions.len());
         async move {
             match running {
-                Some(node) => remote::run::run_on(&runtime, node, transactions, deadline).await,
+                Some(node) => remote::run::run(node, transactions, deadline).await,
                 None => vec![Err(Error::Shutdown); count],
             }
         }

@@ -52,6 +52,7 @@ use super::{
     probes::Probes,
 };
 use crate::{
+    admission::event_loop::gather_reads,
     error::{Error, NodeRef, Result},
     raft::{
         peers::Peers,
@@ -103,6 +104,8 @@ impl ReadIndex {
         tokio::spawn(async move {
             let (in_flight, mut batch) = (Window::default(), Vec::new());
             while waiting.recv_many(&mut batch, MAX_WAITING).await > 0 {
+                gather_reads().await;
+                batch.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(MAX_WAITING));
                 let deadline = batch.iter().map(|w| w.deadline).max().unwrap_or_else(Instant::now);
                 let (result, overlap) = (round(deadline), peers.round_trips().overlap());
                 if overlap == 1 {

@@ -1,6 +1,7 @@
 //! The way of a write: from its proposal to the other members, and its outcome.
 
 pub(super) mod access_hints;
+mod arrivals;
 pub(super) mod commit_news;
 pub(super) mod kept_outcomes;
 pub(super) mod key_locks;

@@ -7,8 +7,9 @@
 //! gives each caller its own outcome ([`Reply`]).
 //!
 //! On a fast network one entry is in flight, because that gives the most commands for each sync. On
-//! a [slow one](crate::raft::RoundTrips), the next entry starts once the previous one is on this
-//! node's disk. Before an entry, a batch of transactions may take a [turn](super::turns).
+//! a [slow one](crate::raft::RoundTrips), or for [ample](super::arrivals) work, the next entry
+//! starts once the previous one is on this node's disk. Before an entry, a batch of transactions
+//! may take a [turn](super::turns).
 //!
 //! An entry needs a stamp, so a new leader first waits for its clock (`clock::bootstrap`). A *tick*
 //! is an entry without commands. It advances the replicated clock while something is due and no
@@ -24,8 +25,8 @@
 //!   moment, the entry is proposed again. An entry that may have been appended never is. No entry
 //!   overtakes a refused one, because that one is not on the disk.
 //! - Apply postpones the rest of an entry that has become too costly. Those commands keep their
-//!   slot in the window and their order, and get another entry. On a slow network, the entries that
-//!   are already in flight overtake them.
+//!   slot in the window and their order, and get another entry. The entries that are already in
+//!   flight overtake them.
 //!
 //! # Not here
 //! Finding the leader (`service`), and the meaning of commands (`state`).
@@ -54,12 +55,14 @@ use tokio::{
 
 use super::{
     access_hints::AccessHints,
+    arrivals::Arrivals,
     key_locks::KeyLocks,
     proposal_queue::{Priority, Queue, Queued},
     turns::{self, TurnRequests, Turns},
     window::{Slot, Window},
 };
 use crate::{
+    admission::event_loop::gather_writes,
     error::{Error, Result},
     memory,
     observe::Parents,
@@ -148,6 +151,7 @@ pub(crate) struct Proposer {
     pending_bytes: Arc<AtomicUsize>,
     /// Up to this many pending bytes, a command is queued without a check for free memory.
     guaranteed_bytes: usize,
+    arrivals: Arc<Arrivals>,
     tick: Arc<Notify>,
     /// When this node last proposed an entry.
     proposed: Arc<Mutex<Option<Instant>>>,
@@ -181,7 +185,9 @@ impl Proposer {
         let (tick, proposed) = (Arc::new(Notify::new()), Arc::new(Mutex::new(None)));
         let (ticks, proposing) = (tick.clone(), proposed.clone());
         let (turns, turn_requests) = turns::channel();
+        let arrivals = Arc::<Arrivals>::default();
         let task = ProposerTask {
+            arrivals: arrivals.clone(),
             turn_requests,
             ticks,
             proposing,
@@ -194,7 +200,7 @@ impl Proposer {
         };
         tokio::spawn(task.run(Queue::new(rx, own, key_locks)));
         let (pending_bytes, guaranteed_bytes) = (Arc::default(), options.queued_bytes);
-        Self { queue, own_queue, pending_bytes, guaranteed_bytes, tick, proposed, turns }
+        Self { queue, own_queue, pending_bytes, guaranteed_bytes, arrivals, tick, proposed, turns }
     }
 
     /// Proposes an entry without commands, unless one with commands comes first.
@@ -251,6 +257,7 @@ impl Proposer {
             mpsc::error::TrySendError::Full(_) => full(),
             mpsc::error::TrySendError::Closed(_) => Error::Shutdown,
         })?;
+        self.arrivals.add(steps);
         dispatch.result(answer, deadline).await
     }
 }
@@ -261,6 +268,7 @@ struct ProposerTask {
     metrics: Metrics,
     peers: Arc<Peers>,
     access_hints: Arc<AccessHints>,
+    arrivals: Arc<Arrivals>,
     in_flight: Window,
     on_propose: OnPropose,
     ticks: Arc<Notify>,
@@ -274,7 +282,15 @@ impl ProposerTask {
         let mut had_turn = false;
         loop {
             // While the window is full the queue fills, and the next entry carries more.
-            self.in_flight.opens(1, self.peers.round_trips().overlap()).await;
+            let second = async {
+                self.arrivals.until_ample().await;
+                self.in_flight.opens(1, 2).await;
+            };
+            tokio::select! {
+                biased;
+                () = self.in_flight.opens(1, self.peers.round_trips().overlap()) => {}
+                () = second => {}
+            }
             // A batch of transactions may fill a whole entry. If that left other commands out, the
             // next entry has no turn, so that they do not starve.
             let allows_turn = !(std::mem::take(&mut had_turn) && queue.has_leftovers());
@@ -292,7 +308,13 @@ impl ProposerTask {
                     first
                 }
                 first = queue.next() => match first {
-                    Some(first) => Some(first),
+                    Some(first) => {
+                        // A batch of transactions has gathered already.
+                        if first.priority == Priority::Client {
+                            gather_writes(|| self.arrivals.few()).await;
+                        }
+                        Some(first)
+                    }
                     None => return,
                 },
                 () = self.ticks.notified() => None,
@@ -310,6 +332,7 @@ impl ProposerTask {
                     continue;
                 }
             };
+            self.arrivals.reset();
             let mut batch = Vec::new();
             if let Some(first) = first {
                 batch = queue.gather(first);

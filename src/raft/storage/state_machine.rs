@@ -31,7 +31,7 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine},
 };
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tokio::{sync::watch, time::Instant};
+use tokio::{sync::watch, task::yield_now, time::Instant};
 
 use super::{
     freeing::Freeing,
@@ -39,6 +39,7 @@ use super::{
     oversized, restore,
 };
 use crate::{
+    admission::event_loop::{blocking_guests, is_on_loop},
     memory::{self, Hold},
     planted::{self, Bug},
     raft::{
@@ -59,11 +60,31 @@ use crate::{
         Operation, Outcome, SnapshotDecoder, Stamp, highest_level,
     },
     store::{self, Log, SnapshotFile, Snapshots, Throttle},
+    threshold,
     time::{Clock, SystemClock, UnixMillis},
 };
 
 // A node that cannot write a snapshot stops, and would stop again after each start.
 const _: () = assert!(state::MAX_SECTION_BYTES <= store::MAX_SECTION_BYTES);
+
+/// How long the event loop waits for the machine's lock, before it continues on another thread.
+const LOCK_PATIENCE: Duration = Duration::from_millis(5);
+threshold! {
+    /// An entry with more [steps](state::Cost::steps) is applied beside the event loop. The proposer
+    /// fills entries only half as far, so this takes a large command.
+    const LONG_STEPS = 8 * 1024, at least 8;
+    /// After so many steps of a backlog, the other tasks of the event loop run.
+    const SLICE_STEPS = 1024, at least 1;
+}
+
+/// Takes a lock without keeping the event loop waiting for long.
+fn lock<G>(within: impl FnOnce(Duration) -> Option<G>, wait: impl FnOnce() -> G) -> G {
+    match within(LOCK_PATIENCE) {
+        Some(guard) => guard,
+        None if is_on_loop() => blocking_guests(wait),
+        None => wait(),
+    }
+}
 
 /// The machine, shared by apply, reads, status and snapshots.
 #[derive(Debug)]
@@ -160,11 +181,11 @@ impl SharedState {
     /// Locks the machine for reading. Never hold the lock across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, Machine> {
         // A panic in apply ends the node. Until then, reads may see an entry applied in part.
-        self.machine.read()
+        lock(|time| self.machine.try_read_for(time), || self.machine.read())
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Machine> {
-        self.machine.write()
+        lock(|time| self.machine.try_write_for(time), || self.machine.write())
     }
 
     /// Waits until the entry at `index` is applied.
@@ -344,14 +365,16 @@ impl StateMachine {
         }
     }
 
-    /// Decodes an entry, and returns it with its [oversized bytes](Change::oversized_bytes).
-    fn prepare(&self, entry: Entry) -> io::Result<(Change, u64)> {
+    /// Decodes an entry, and returns it with its [oversized bytes](Change::oversized_bytes) and its
+    /// [steps](Change::steps).
+    fn prepare(&self, entry: Entry) -> io::Result<(Change, u64, usize)> {
         if let openraft::EntryPayload::Normal(proposal) = &entry.payload {
             self.shared.applied_bytes.fetch_add(proposal.0.len() as u64, Relaxed);
         }
         let change = Change::decode(entry)?;
-        let bytes = change.oversized_bytes(&self.shared.read());
-        Ok((change, bytes))
+        let machine = self.shared.read();
+        let (bytes, steps) = (change.oversized_bytes(&machine), change.steps(&machine));
+        Ok((change, bytes, steps))
     }
 
     /// Applies one entry under the lock, and then notifies everything that waits for it. `leads` is
@@ -513,6 +536,23 @@ impl Change {
     pub(crate) fn work(&self, machine: &Machine) -> Option<usize> {
         let all = self.commands().iter().map(|command| state::Cost::of(command, || machine).work);
         self.is_stamped().then(|| all.fold(0, usize::saturating_add))
+    }
+
+    /// About how long the entry takes in apply, as a number of plain operations.
+    fn steps(&self, machine: &Machine) -> usize {
+        /// Comparing so many elements takes as long as an operation.
+        const STEP_ELEMENTS: usize = 64;
+        /// So does filling so many bytes of memory.
+        const STEP_BYTES: usize = 4096;
+        let steps = |command: &Command| match &command.operation {
+            // Earlier entries have its operations.
+            Operation::Txn(txn) if txn.staged.is_some() => usize::MAX,
+            _ => {
+                let cost = state::Cost::of(command, || machine);
+                cost.steps + cost.compared / STEP_ELEMENTS + cost.memory / STEP_BYTES
+            }
+        };
+        self.commands().iter().map(steps).fold(1, usize::saturating_add)
     }
 
     /// The memory for applying the entry's commands that were admitted under a higher value limit
@@ -705,7 +745,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut payloads = PayloadReader::new(&self.log);
+        let mut slice = 0_usize;
         while let Some(next) = entries.next().await {
+            if SLICE_STEPS.reached_if(slice > SLICE_STEPS.get()) {
+                slice = 0;
+                yield_now().await;
+            }
             let (mut entry, responder) = next?;
             tracing::trace!(index = entry.index(), "apply");
             // The leader's proposer has waited already.
@@ -714,13 +759,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             payloads.fill(&mut entry, entries.size_hint().0)?;
             let log_id = entry.log_id;
-            let (change, bytes) = catch_panic(|| self.prepare(entry))??;
+            let (change, bytes, steps) = catch_panic(|| self.prepare(entry))??;
             if oversized::is_oversized(bytes) {
                 let shared = Arc::clone(&self.shared);
                 let wait = move || oversized::wait_for_room(bytes, || shared.is_writing_snapshot());
                 off_the_runtime(wait).await?;
             }
-            let outcomes = catch_panic(|| self.apply_one(log_id, change, responder.is_some()))?;
+            let apply = || catch_panic(|| self.apply_one(log_id, change, responder.is_some()));
+            let is_long = LONG_STEPS.reached_if(steps > LONG_STEPS.get());
+            let outcomes = if is_long { blocking_guests(apply) } else { apply() }?;
+            slice = slice.saturating_add(steps);
             if let Some(responder) = responder {
                 responder.send(outcomes);
             }

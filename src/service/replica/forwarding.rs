@@ -12,6 +12,7 @@ use tokio::{
 };
 
 use crate::{
+    admission::event_loop::gather_writes,
     error::{Error, NodeRef, Result},
     raft::{DispatchState, EncodedCommand, MAX_FORWARDED, Node, NumberedTxn, TxnResult, Window},
     state::{Applied, MAX_BATCH_BYTES},
@@ -177,6 +178,7 @@ async fn forward_all<T: Forward>(
         if is_in_order && node.peers().round_trips().are_slow() {
             linger(&queue).await;
         }
+        gather_writes(|| Some(queue.len())).await;
         let batch;
         (batch, carried) = gather(first, &mut queue);
         if batch.is_empty() {

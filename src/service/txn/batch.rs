@@ -50,6 +50,7 @@ use tokio::{
 
 use super::{batch_queues::WaitingTxn, overlap::Overlap, solo::assert_repeated};
 use crate::{
+    admission::event_loop,
     error::{Error, Rejection, Result},
     observe::Parents,
     planted::{self, Bug},
@@ -258,7 +259,7 @@ impl Frontend {
             needs_quorum: false,
         });
         if let Some(arrived) = self.batch_queues.join(keyspace, waiting) {
-            tokio::spawn(Arc::clone(self).run_queue(keyspace.clone(), arrived));
+            event_loop::spawn(Arc::clone(self).run_queue(keyspace.clone(), arrived));
         }
         let unknown = |why: &str| Err(Error::OutcomeUnknown(why.into()));
         let answers = answers.into_iter().map(async |mut answer| {
@@ -315,6 +316,7 @@ impl Frontend {
         keyspace: &KeyspaceName,
         is_idle: bool,
     ) -> Option<(VecDeque<WaitingTxn>, Option<Turn>)> {
+        event_loop::gather_writes(|| self.batch_queues.waiting(keyspace)).await;
         let turn = match self.cache.replica().tail() {
             Some(tail) if Shortcut::Turns.is_on() && self.batch_queues.wants_turn(keyspace) => {
                 tail.turn().await

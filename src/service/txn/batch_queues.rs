@@ -82,6 +82,11 @@ impl BatchQueues {
         is_new.then(|| Arc::clone(&queue.arrived))
     }
 
+    /// The number of transactions in a queue; `None` if there are none.
+    pub(super) fn waiting(&self, keyspace: &KeyspaceName) -> Option<usize> {
+        Some(self.queues.lock().get(keyspace)?.waiting.len()).filter(|count| *count > 0)
+    }
+
     /// Refuses the transactions in a queue that have waited too long. None of them has had an
     /// effect.
     pub(super) fn expire(&self, keyspace: &KeyspaceName) {

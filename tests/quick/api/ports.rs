@@ -126,7 +126,7 @@ impl Ports {
             cluster: Arc::clone(&cluster),
             metrics: Arc::clone(&metrics),
             access: Arc::clone(&access),
-            heartbeat: larder::admission::Heartbeat::start(),
+            heartbeat: larder::admission::Heartbeat::start(tokio::runtime::Handle::current()),
             clock,
         };
         let tasks = vec![

@@ -1,7 +1,9 @@
-//! Control groups (v1 and v2) with a memory limit, above which the kernel kills their processes.
+//! Control groups (v1 and v2) with a memory limit, above which the kernel kills their processes, or
+//! with a quota of CPU time.
 
 use std::{
     fs,
+    io::Write,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU32, Ordering::Relaxed},
 };
@@ -49,9 +51,7 @@ pub struct Group {
 impl Group {
     pub fn make(version: Version, limit: u64) -> Result<Self, String> {
         let mount = version.mount();
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let name = format!("larder-test-{}-{}", std::process::id(), MADE.fetch_add(1, Relaxed));
-        let path = mount.join(name);
+        let path = new_path(mount);
         if matches!(version, Version::Two) {
             let controllers = fs::read_to_string(mount.join("cgroup.controllers"))
                 .map_err(|e| format!("no cgroup v2 at {}: {e}", mount.display()))?;
@@ -69,6 +69,32 @@ impl Group {
         fs::write(group.path.join(version.limit()), limit.to_string())
             .map_err(|e| format!("the limit of {} cannot be set: {e}", group.path.display()))?;
         Ok(group)
+    }
+
+    /// A group in the version that has the CPU controller.
+    pub fn with_half_a_core() -> Result<Self, String> {
+        let (root, one) = (Version::Two.mount(), Path::new("/sys/fs/cgroup/cpu"));
+        // The default period of both versions is 100 ms.
+        let (version, path, quota) = match one.join("cpu.cfs_quota_us").exists() {
+            true => (Version::One, new_path(one), "cpu.cfs_quota_us"),
+            false => {
+                let mut control = fs::File::options();
+                let control = control.write(true).open(root.join("cgroup.subtree_control"));
+                let enabled = control.and_then(|mut control| control.write_all(b"+cpu"));
+                enabled.map_err(|e| format!("cgroup v2 has no CPU controller for us: {e}"))?;
+                (Version::Two, new_path(root), "cpu.max")
+            }
+        };
+        fs::create_dir(&path).map_err(|e| format!("{} cannot be made: {e}", path.display()))?;
+        let group = Self { version, path };
+        fs::write(group.path.join(quota), "50000").map_err(|e| format!("{quota}: {e}"))?;
+        Ok(group)
+    }
+
+    /// In how many periods the group has used up its quota.
+    pub fn throttled_periods(&self) -> u64 {
+        let text = self.read("cpu.stat");
+        text.lines().find_map(|line| line.strip_prefix("nr_throttled ")?.parse().ok()).unwrap()
     }
 
     pub fn read(&self, file: &str) -> String {
@@ -90,6 +116,11 @@ impl Group {
             format!("echo $$ > {} && exec \"$@\"", self.path.join("cgroup.procs").display());
         ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec()
     }
+}
+
+fn new_path(mount: &Path) -> PathBuf {
+    static MADE: AtomicU32 = AtomicU32::new(0);
+    mount.join(format!("larder-test-{}-{}", std::process::id(), MADE.fetch_add(1, Relaxed)))
 }
 
 impl Drop for Group {

@@ -8,6 +8,8 @@ mod setup;
 mod small_messages;
 mod waiters;
 
+pub use setup::enable_tls;
+
 use std::{collections::BTreeSet, fs, net::SocketAddrV4, sync::Arc, time::Duration};
 
 use larder::{proto::v1::DESCRIPTORS, state::ValueLimit};

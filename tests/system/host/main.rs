@@ -1,5 +1,5 @@
-//! Tests that need root: power cuts, full disks, memory limits, and Larder as the first process of
-//! a container.
+//! Tests that need root: power cuts, full disks, limits of memory and CPU, and Larder as the first
+//! process of a container.
 //!
 //! On a machine that cannot run one of them, the test is reported as ignored, with a line `SKIPPED:
 //! ...` that says what is missing. libtest cannot decide that at run time, so these tests use
@@ -10,6 +10,7 @@
     reason = "a test binary: it exports nothing, and a panic is its verdict"
 )]
 
+mod busy_nodes;
 mod cgroup;
 mod crowds;
 mod footprint;
@@ -101,6 +102,14 @@ fn main() -> ExitCode {
             block_on(process_one::the_hostname_gives_the_name_or_a_clear_error())
         }),
     ];
+    let quota = cgroup::Group::with_half_a_core().err();
+    for load in busy_nodes::Load::ALL {
+        let name = format!("busy_nodes::no_election_on_half_a_core::{load:?}");
+        trials.push(trial(&name, &quota, move || block_on(load.causes_no_election())));
+    }
+    trials.push(trial("busy_nodes::only_load_brings_in_other_threads", &None, || {
+        block_on(busy_nodes::only_load_brings_in_other_threads())
+    }));
     let wants_all = arguments.include_ignored;
     if wants_all {
         trials.push(trial("long::full_memory_of_small_values", &None, || {

@@ -135,6 +135,7 @@ impl Queue {
     pub(super) fn enter_for_append(
         &self,
         bytes: usize,
+        on_wait: fn(&mut dyn FnMut()),
     ) -> Result<MutexGuard<'_, Waiting>, Failure> {
         loop {
             let mut waiting = self.enter()?;
@@ -144,7 +145,7 @@ impl Queue {
                 return Ok(waiting);
             }
             waiting.appends_waiting_for_space += 1;
-            self.space_freed.wait(&mut waiting);
+            on_wait(&mut || self.space_freed.wait(&mut waiting));
             waiting.appends_waiting_for_space -= 1;
         }
     }
@@ -252,4 +253,6 @@ pub(super) struct Shared {
     pub(super) segments: Arc<Segments>,
     pub(super) spares: Arc<Spares>,
     pub(super) work: DiskWork,
+    /// See [`LogOptions::on_wait`](super::LogOptions::on_wait).
+    pub(super) on_wait: fn(&mut dyn FnMut()),
 }

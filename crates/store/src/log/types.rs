@@ -98,6 +98,9 @@ pub struct LogOptions {
     pub segment_bytes: Option<u64>,
     /// Called after every sync.
     pub on_sync: Option<OnSync>,
+    /// Runs each part of [`Log::append`] and [`Log::read`] that waits for the disk, exactly once. A
+    /// caller on an event loop can hand that over first.
+    pub on_wait: fn(&mut dyn FnMut()),
     /// How much of its filesystem the data directory may take; by default all of it.
     pub disk_limit: DiskLimit,
     /// When [`Log::free_space_ok`] turns false; by default it depends on the size of the disk.
@@ -124,6 +127,7 @@ impl LogOptions {
             waiting_bytes: 64 * 1024 * 1024,
             segment_bytes: None,
             on_sync: None,
+            on_wait: |wait| wait(),
             disk_limit: DiskLimit::default(),
             space: None,
             space_probe: None,

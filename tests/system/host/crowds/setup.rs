@@ -111,7 +111,7 @@ impl fmt::Display for Setup {
 }
 
 /// Only administrators need a token, and the test itself may connect without TLS.
-fn enable_tls(all: &mut Installation) -> ClientKeys {
+pub fn enable_tls(all: &mut Installation) -> ClientKeys {
     let [keys, roles] = ["keys", "access.toml"].map(|name| all.shards[0].home().join(name));
     let made = larder().arg("init-keys").arg(&keys).output().unwrap();
     assert!(made.status.success(), "{}", said(&made));

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::{runtime::Handle, task::JoinSet, time::Instant};
+use tokio::time::Instant;
 
 use super::message::{
     RemoteCommand, RemoteCommands, RemoteReplies, RemoteStep, encode_reply, unknown,
@@ -57,26 +57,8 @@ enum Refusal {
     NeedsText,
 }
 
-/// As [`run`], on the clients' runtime. The messages of other nodes arrive on Raft's thread, where
-/// their scripts would delay replication.
-pub(crate) async fn run_on(
-    clients: &Handle,
-    node: Arc<Node>,
-    messages: Vec<NumberedTxn>,
-    deadline: Instant,
-) -> Vec<Result<TxnResult>> {
-    if Handle::current().id() == clients.id() {
-        return run(node, messages, deadline).await;
-    }
-    let (count, mut task) = (messages.len(), JoinSet::new());
-    task.spawn_on(run(node, messages, deadline), clients);
-    let stopped = || Error::OutcomeUnknown("the node stopped after the write was sent".into());
-    let done = task.join_next().await.and_then(std::result::Result::ok);
-    done.unwrap_or_else(|| vec![Err(stopped()); count])
-}
-
 /// Runs the messages of all nodes, as the leader. Returns a result for each.
-async fn run(
+pub(crate) async fn run(
     node: Arc<Node>,
     messages: Vec<NumberedTxn>,
     deadline: Instant,
