@@ -16,7 +16,8 @@
 //! `current_thread` runtime cannot change its thread, so each such place would need an `await`.
 //!
 //! # Invariants
-//! - Raft waits for guests at most for one turn of `load`, and one more poll.
+//! - Raft waits for guests at most for one turn of `load`, and one more poll. A lock that is held
+//!   across [`blocking`] is a [`LongMutex`].
 //! - A guest is polled in the context of the pool, which gets its timers and whatever it spawns.
 //!   Only [`spawn`] puts a task on the loop, as another guest. So no work of a client becomes a
 //!   task of the loop that cannot leave.
@@ -25,6 +26,7 @@
 mod gather;
 mod guest;
 mod load;
+mod lock;
 #[cfg(test)]
 mod tests;
 
@@ -42,6 +44,7 @@ use tokio::{
 pub use self::{
     gather::{gather_reads, gather_writes},
     guest::on_pool,
+    lock::{LongMutex, lock},
 };
 use self::{guest::Guest, load::Load};
 
@@ -123,8 +126,8 @@ pub fn is_on_loop() -> bool {
 /// A guest that does this moves to the pool afterwards.
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     let Ok(current) = Handle::try_current() else { return work() };
-    if let Some(own) = OWNER.with(|owner| owner.get().map(|owner| owner.own.clone())) {
-        load::forget_thread();
+    if let Some(EventLoop { own, load, .. }) = OWNER.with(|owner| owner.get().cloned()) {
+        load.leave_thread();
         // Tokio takes the next thread from the entered runtime, which for a guest is the pool.
         let _own = own.enter();
         let done = block_in_place(|| {

@@ -33,6 +33,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use uuid::Uuid;
 
 use crate::{
+    admission::event_loop::blocking,
     error::{Error, NodeRef, Result},
     raft::{GROUP, HelloAnswer, Node, Recovered, hello},
     state::{Membership, ShardTable, has_quorum},
@@ -296,7 +297,7 @@ pub async fn recover(
         off_the_runtime(move || identity.begin_adoption(fresh, GROUP).map(|into| (identity, into)));
     let (mut identity, into) = begun.await?.map_err(|e| storage(&e))?;
     let recovered = node.write_recovered(fresh, cluster, into).await?;
-    snapshots.close();
+    blocking(|| snapshots.close());
     off_the_runtime(move || identity.adopt(fresh, cluster)).await?.map_err(|e| storage(&e))?;
     let Recovered { revision, keys, .. } = recovered;
     tracing::warn!(%cluster, revision, keys, "recovered");

@@ -1,8 +1,8 @@
 //! Decides when guests leave the loop. There are three reasons.
 //!
 //! - **A long turn.** A *turn* lasts until no task is ready, so no task of Raft waits for longer.
-//!   Once a turn has taken too much CPU time, every guest that is still to run leaves. The kernel
-//!   then shares the CPU between the loop and the pool, even if the node has less than one.
+//!   Once a turn has taken too much CPU time or too many threads, every guest that is still to run
+//!   leaves. The kernel then shares the CPU between loop and pool, even if there is less than one.
 //! - **A busy loop**, if the node has another CPU. An eighth of the guests leaves for each period
 //!   in which the loop has used nearly all of its CPU, and returns for each quiet one.
 //! - **A closed loop**, while Raft's own work holds a lock that guests need.
@@ -34,6 +34,8 @@ threshold! {
 const TURN_REAL_TIME: Duration = Duration::from_millis(2);
 /// Together a tenth of the default interval of heartbeats.
 const TURN_CPU_TIME: Duration = Duration::from_millis(8);
+/// A turn may continue on so many new threads. Each of them measures its time anew.
+const TURN_HANDOVERS: usize = 2;
 /// How often the loop measures its use of the CPU.
 const PERIOD: Duration = Duration::from_millis(25);
 /// Above this share of a CPU, the loop is busy.
@@ -59,26 +61,22 @@ struct Turn {
     end: Option<ThreadTime>,
 }
 
-/// Discards the measurements of this thread, because the loop continues on another one.
-pub(super) fn forget_thread() {
-    TURN.set(None);
-    PERIOD_BEGUN.set(None);
-}
-
 #[derive(Debug)]
 pub(super) struct Load {
     has_other_cpus: bool,
     tickets: AtomicUsize,
     /// The guests with a lower ticket stay on the pool.
     groups_away: AtomicUsize,
+    /// How often the present turn has changed its thread.
+    handovers: AtomicUsize,
     /// Each [`Self::close`] holds a clone.
     closers: Arc<()>,
 }
 
 impl Load {
     pub(super) fn new(cpus: usize) -> Self {
-        let (tickets, groups_away, closers) = Default::default();
-        Self { has_other_cpus: cpus > 1, tickets, groups_away, closers }
+        let (tickets, groups_away, handovers, closers) = Default::default();
+        Self { has_other_cpus: cpus > 1, tickets, groups_away, handovers, closers }
     }
 
     /// The group of a new guest.
@@ -89,6 +87,13 @@ impl Load {
     /// Keeps all guests away until the result is dropped.
     pub(super) fn close(&self) -> Arc<()> {
         Arc::clone(&self.closers)
+    }
+
+    /// Discards the measurements of this thread, because the loop continues on another one.
+    pub(super) fn leave_thread(&self) {
+        TURN.set(None);
+        PERIOD_BEGUN.set(None);
+        self.handovers.fetch_add(1, Relaxed);
     }
 
     /// Whether the loop wants the guests of a group.
@@ -105,6 +110,7 @@ impl Load {
         }
         TURN.set(Some(turn));
         let is_over = TURN_POLLS.reached_if(polls.wrapping_sub(turn.polls) >= TURN_POLLS.get())
+            || self.handovers.load(Relaxed) > TURN_HANDOVERS
             || turn.end.is_some_and(ThreadTime::is_over);
         !is_over && self.has_room_for(ticket)
     }
@@ -112,6 +118,7 @@ impl Load {
     /// Runs on the loop's thread whenever no task is ready.
     pub(super) fn end_turn(&self) {
         TURN.set(None);
+        self.handovers.store(0, Relaxed);
         if !self.has_other_cpus {
             return;
         }

@@ -7,11 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::oneshot,
-    task::yield_now,
-    time::{sleep, timeout},
-};
+use tokio::{sync::oneshot, task::yield_now, time::timeout};
 
 use super::*;
 use crate::admission::ThreadTime;
@@ -30,7 +26,7 @@ fn with_loop<F: Future<Output = ()>>(test: impl FnOnce(EventLoop) -> F) {
 /// Yields until this guest is on the loop.
 async fn reach_loop() {
     while !is_on_loop() {
-        sleep(Duration::from_millis(1)).await;
+        yield_now().await;
     }
 }
 
@@ -51,7 +47,7 @@ fn a_quiet_guest_stays_on_the_loop() {
     with_loop(async |event_loop| {
         let work = async {
             for _ in 0..20 {
-                sleep(Duration::from_millis(1)).await;
+                tokio::spawn(yield_now()).await.unwrap();
                 assert!(is_on_loop());
             }
         };
@@ -109,27 +105,54 @@ fn guests_wait_for_a_lock_of_raft_on_the_pool() {
 }
 
 #[test]
-fn a_crowd_of_busy_guests_delays_raft_by_one_turn() {
-    const GUESTS: usize = 500;
+fn the_loop_goes_on_beside_a_guest_that_waits_for_a_long_lock() {
     with_loop(async |event_loop| {
-        let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
+        let (own, mutex) = (event_loop.own.clone(), Arc::new(LongMutex::<()>::default()));
+        let work = async move {
+            let (held, (ran, has_run)) = (mutex.lock(), mpsc::channel());
+            let (shared, raft) = (Arc::clone(&mutex), own.clone());
+            own.spawn(async move {
+                raft.spawn(async move { ran.send(()) });
+                drop(shared.lock());
+            });
+            assert_eq!(blocking(|| has_run.recv_timeout(PATIENCE)), Ok(()));
+            drop(held);
+        };
+        as_guest(&event_loop, work).await;
+    });
+}
+
+#[test]
+fn a_crowd_of_busy_guests_delays_raft_by_one_turn() {
+    let spin = || {
+        let end = ThreadTime::after(Duration::from_millis(1));
+        while !end.is_over() {}
+    };
+    assert!((1..=12).contains(&served_in_a_turn(spin)));
+    assert!((1..=3).contains(&served_in_a_turn(|| blocking(|| ()))));
+}
+
+/// How many of a crowd of guests do their work on the loop.
+fn served_in_a_turn(work: fn()) -> usize {
+    const GUESTS: usize = 500;
+    let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
+    with_loop(async |event_loop| {
         let counted = Arc::clone(&counts);
         let crowd = event_loop.own.spawn(async move {
             for _ in 0..GUESTS {
                 let counts = Arc::clone(&counted);
                 spawn(async move {
-                    let end = ThreadTime::after(Duration::from_millis(1));
-                    while is_on_loop() && !end.is_over() {}
+                    is_on_loop().then(work);
                     counts[usize::from(is_on_loop())].fetch_add(1, Relaxed);
                 });
             }
         });
         crowd.await.unwrap();
         while counts.iter().map(|count| count.load(Relaxed)).sum::<usize>() < GUESTS {
-            sleep(Duration::from_millis(1)).await;
+            yield_now().await;
         }
-        assert!((1..=12).contains(&counts[1].load(Relaxed)), "{counts:?}");
     });
+    counts[1].load(Relaxed)
 }
 
 #[test]

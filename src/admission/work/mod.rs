@@ -3,7 +3,7 @@
 //! # Purpose
 //! The task of a connection answers most requests within microseconds. A union of large sets or a
 //! script takes as long as thousands of them, and may allocate far more than its arguments have. In
-//! the same task, it would block a thread of the runtime, and all clients of that thread.
+//! the same task, it would block the event loop, and with it Raft and all other clients.
 //!
 //! # Flow
 //! 1. A request begins as short [`WorkBudget`], on the thread of its connection.

@@ -8,7 +8,7 @@ use std::{future::poll_fn, pin::pin};
 use tokio::sync::Semaphore;
 
 use crate::{
-    admission::event_loop::{blocking, is_on_loop},
+    admission::event_loop::{blocking, blocking_guests, is_on_loop},
     threshold,
 };
 
@@ -18,14 +18,15 @@ threshold! {
 }
 /// What handling an argument or an element costs, as bytes that could be copied meanwhile.
 pub const ITEM_BYTES: usize = 512;
-/// The threads that offloaded work may keep. Further work runs where it is, unless that
-/// is the event loop.
+/// The threads that offloaded work may keep. Further work runs where it is. If that is the event
+/// loop, it takes one more thread, and sends all other guests to the pool.
 static THREADS: Semaphore = Semaphore::const_new(64);
 
 /// Runs work on this many bytes. If they are many, other connections do not wait for it.
 pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     match LARGE_BYTES.reached_if(bytes >= LARGE_BYTES.get()).then(|| THREADS.try_acquire()) {
-        Some(thread) if thread.is_ok() || is_on_loop() => blocking(work),
+        Some(Ok(_thread)) => blocking(work),
+        Some(Err(_)) if is_on_loop() => blocking_guests(work),
         _ => work(),
     }
 }

@@ -21,7 +21,7 @@ use tokio::{net::TcpListener, time::Instant};
 
 use super::{
     commands::client_command::{self, CLIENT},
-    connection::{self, command_timer::command_names, pacing},
+    connection::{self, command_timer::command_names},
     execution::remote,
     node::{
         Node, Rates,
@@ -33,6 +33,7 @@ use super::{
             channels::Channels, notifications::Notifications, subscriptions::SUBSCRIPTIONS,
             tracking::Tracking,
         },
+        pacing,
         pause::Pauses,
         script_cache::Scripts,
         topology::{ADDRESS, Port, Topology},

@@ -17,6 +17,7 @@ use super::{
     record_file::RecordFile,
 };
 use crate::{
+    admission::event_loop::blocking,
     cluster::replicas::ReplicaSource,
     error::{Error, Result},
     kubernetes::ApiError,
@@ -51,7 +52,9 @@ impl RaftSeedClient {
     }
 
     async fn fetch_record(&self) -> KnownRecord {
-        let Some(kubernetes) = self.replicas.kubernetes() else { return self.record_file.read() };
+        let Some(kubernetes) = self.replicas.kubernetes() else {
+            return blocking(|| self.record_file.read());
+        };
         match kubernetes.bootstrap_record().await {
             Ok(bootstrap_record) => Ok(bootstrap_record),
             // Continue without the record. If all seeds are wiped, they can then bootstrap a second

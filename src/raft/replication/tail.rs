@@ -17,7 +17,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout_at},
@@ -25,6 +24,7 @@ use tokio::{
 
 use super::turns::{Turn, Turns};
 use crate::{
+    admission::event_loop::LongMutex,
     memory::{self, Hold},
     raft::{
         convert,
@@ -51,7 +51,7 @@ pub struct Tail {
     shared: Arc<SharedState>,
     log: Log,
     turns: Turns,
-    forks: Mutex<Forks>,
+    forks: LongMutex<Forks>,
 }
 
 /// The current fork, and what is remembered of earlier ones.
@@ -76,7 +76,7 @@ struct Fork {
 
 impl Tail {
     pub(crate) fn new(shared: Arc<SharedState>, log: Log, turns: Turns) -> Arc<Self> {
-        Arc::new(Self { shared, log, turns, forks: Mutex::default() })
+        Arc::new(Self { shared, log, turns, forks: LongMutex::default() })
     }
 
     /// Waits for a turn, in which the caller's batch of transactions goes first in the next entry.

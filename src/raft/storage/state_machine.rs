@@ -39,7 +39,7 @@ use super::{
     oversized, restore,
 };
 use crate::{
-    admission::event_loop::{blocking_guests, is_on_loop},
+    admission::event_loop::{blocking_guests, lock},
     memory::{self, Hold},
     planted::{self, Bug},
     raft::{
@@ -67,23 +67,12 @@ use crate::{
 // A node that cannot write a snapshot stops, and would stop again after each start.
 const _: () = assert!(state::MAX_SECTION_BYTES <= store::MAX_SECTION_BYTES);
 
-/// How long the event loop waits for the machine's lock, before it continues on another thread.
-const LOCK_PATIENCE: Duration = Duration::from_millis(5);
 threshold! {
-    /// An entry with more [steps](state::Cost::steps) is applied beside the event loop. The proposer
-    /// fills entries only half as far, so this takes a large command.
+    /// An entry with more [steps](state::Cost::steps) is applied beside the event loop. The
+    /// proposer fills entries only half as far, so this takes a large command.
     const LONG_STEPS = 8 * 1024, at least 8;
     /// After so many steps of a backlog, the other tasks of the event loop run.
     const SLICE_STEPS = 1024, at least 1;
-}
-
-/// Takes a lock without keeping the event loop waiting for long.
-fn lock<G>(within: impl FnOnce(Duration) -> Option<G>, wait: impl FnOnce() -> G) -> G {
-    match within(LOCK_PATIENCE) {
-        Some(guard) => guard,
-        None if is_on_loop() => blocking_guests(wait),
-        None => wait(),
-    }
 }
 
 /// The machine, shared by apply, reads, status and snapshots.

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    admission::Heartbeat,
+    admission::{Heartbeat, event_loop::blocking},
     error::{Error, NodeRef, Result},
     history::{Kind, Page, Position},
     memory::{self, Level},
@@ -266,7 +266,7 @@ impl ClusterView for NodeView {
 
     fn scratch(&self, bytes: u64) -> Option<Scratch> {
         let log = Some(self.host.node()?.log().clone()).filter(|log| log.hung_for().is_none())?;
-        let file = log.scratch_file(bytes).unwrap_or_else(|error| {
+        let file = blocking(|| log.scratch_file(bytes)).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot create a scratch file in the data directory");
             None
         })?;

@@ -41,11 +41,21 @@ pub enum Load {
     Handshakes,
     LargeValues,
     LongScripts,
+    /// Each command is long enough to get a thread of its own.
+    ManyArguments,
+    /// Each message is compared with 100,000 patterns.
+    ManyPatterns,
 }
 
 impl Load {
-    pub const ALL: [Self; 4] =
-        [Self::BusyConnections, Self::Handshakes, Self::LargeValues, Self::LongScripts];
+    pub const ALL: [Self; 6] = [
+        Self::BusyConnections,
+        Self::Handshakes,
+        Self::LargeValues,
+        Self::LongScripts,
+        Self::ManyArguments,
+        Self::ManyPatterns,
+    ];
 
     fn clients(self) -> usize {
         match self {
@@ -53,6 +63,8 @@ impl Load {
             Self::Handshakes => 500,
             Self::LargeValues => 16,
             Self::LongScripts => 64,
+            Self::ManyArguments => 1000,
+            Self::ManyPatterns => 2,
         }
     }
 
@@ -60,11 +72,14 @@ impl Load {
     fn request(self) -> (Vec<u8>, usize) {
         let (mut request, large) = (Vec::new(), vec![b'v'; 8 << 20]);
         let script = b"while os.clock() < 0.2 do end return 1";
+        let many: Vec<&[u8]> = [&b"EXISTS"[..]].into_iter().chain([&b"a"[..]; 3000]).collect();
         let (words, count): (&[&[u8]], _) = match self {
             Self::BusyConnections => (&[b"EXISTS", b"a", b"b", b"c"], 200),
             Self::Handshakes => (&[b"PING"], 1),
             Self::LargeValues => (&[b"SET", b"large", &large], 1),
             Self::LongScripts => (&[b"EVAL", script, b"0"], 1),
+            Self::ManyArguments => (&many, 1),
+            Self::ManyPatterns => (&[b"PUBLISH", &large[..4000], b"news"], 1),
         };
         (0..count).for_each(|_| redis_request(&mut request, words));
         (request, count)
@@ -99,6 +114,10 @@ impl Load {
         let tls = keys.and_then(|keys| keys.tls().unwrap());
         let tls = tls.map(|tls| DialTls::new(move || Ok(tls.clone())));
         let connector = Connector::system(&node.socket(3)).with_tls(tls);
+        let _subscribers = match self {
+            Self::ManyPatterns => subscribers(&connector).await,
+            _ => Vec::new(),
+        };
         let (request, count) = self.request();
         let (request, served) = (Arc::new(request), Arc::new(AtomicUsize::new(0)));
         let (start, mut clients) = (Arc::new(Semaphore::new(0)), JoinSet::new());
@@ -116,12 +135,13 @@ impl Load {
                         ensure!(stream.read_line(&mut line).await? > 0, "the node has closed");
                         served.fetch_add(usize::from(!line.starts_with('-')), Relaxed);
                     }
-                    // In a storm, some handshakes take longer than the connector waits.
-                    while matches!(self, Self::Handshakes) {
-                        if let Ok(next) = connector.open().await {
-                            stream = BufReader::new(next);
-                            break;
-                        }
+                    if matches!(self, Self::Handshakes) {
+                        // In a storm, some handshakes take longer than the connector waits.
+                        stream = loop {
+                            if let Ok(next) = connector.open().await {
+                                break BufReader::new(next);
+                            }
+                        };
                     }
                 }
             });
@@ -139,6 +159,29 @@ impl Load {
         let ended: Option<Result<Result<()>, _>> = clients.try_join_next();
         assert!(ended.is_none(), "{ended:?}");
     }
+}
+
+/// Connections with a thousand patterns each, of which no two are the same.
+async fn subscribers(connector: &Connector) -> Vec<impl Sized + use<>> {
+    let mut all = Vec::new();
+    for client in 0..100 {
+        let mut stream = BufReader::new(connector.open().await.unwrap());
+        let patterns: Vec<_> = (0..1000).map(|number| format!("*z{client}-{number}")).collect();
+        stream
+            .write_all(format!("PSUBSCRIBE {}\r\n", patterns.join(" ")).as_bytes())
+            .await
+            .unwrap();
+        let mut line = String::new();
+        while line != ":1000\r\n" {
+            line.clear();
+            assert!(
+                stream.read_line(&mut line).await.unwrap() > 0 && !line.starts_with('-'),
+                "{line}"
+            );
+        }
+        all.push(stream);
+    }
+    all
 }
 
 /// The CPU time of the threads of a process whose names begin so, in nanoseconds.

@@ -10,7 +10,6 @@ use super::{
     Handler,
     command_timer::count_queued,
     ends::End,
-    pacing,
     route::{Facts, Kind, Route, choose},
 };
 use crate::{
@@ -26,6 +25,7 @@ use crate::{
             },
             script_calls,
         },
+        node::pacing,
         planning::{
             command::{Command, Run},
             plan::Plan,

@@ -5,7 +5,7 @@
 //! *holds* plain commands, in case such a command follows. To *settle* a queue is to execute its
 //! commands and write their replies. A command that fits neither runs *solo*, on its own snapshot.
 
-use super::{Handler, ends::End, pacing};
+use super::{Handler, ends::End};
 use crate::{
     admission::{WorkBudget, run_with_restarts},
     api::redis::{
@@ -14,6 +14,7 @@ use crate::{
             queue::{CommandOrReply, LeaderCommands},
             send::PartitionCommands,
         },
+        node::pacing,
         planning::plan::Plan,
         protocol::reply::Reply,
         session::{caller::ReadModifyWrite, client::ReadIndex},

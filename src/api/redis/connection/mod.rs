@@ -10,8 +10,7 @@
 //!    of Redis Cluster to a leader. `transaction_memory` makes MULTI and EXEC wait for memory.
 //! 3. `dispatch` plans the command, `route` chooses how it runs, and `execute` runs it. `pipeline`
 //!    joins neighbouring operations, `steps` splits a command by hash slot, and `blocking` waits.
-//! 4. `replies` writes the reply, and `command_timer` counts the command. `pacing` keeps a busy
-//!    client from delaying others.
+//! 4. `replies` writes the reply, and `command_timer` counts the command.
 
 mod admission;
 mod blocking;
@@ -19,7 +18,6 @@ pub(super) mod command_timer;
 mod dispatch;
 mod ends;
 mod execute;
-pub(super) mod pacing;
 mod pipeline;
 mod redirect;
 mod replies;
@@ -44,7 +42,7 @@ use self::{
 use super::{
     commands::table,
     execution::remote::queue::BatchQueue,
-    node::{Node, messages::inbox::Inbox, topology::Port},
+    node::{Node, messages::inbox::Inbox, pacing, topology::Port},
     protocol::{
         arguments::Arguments,
         reply::Reply,

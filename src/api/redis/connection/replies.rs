@@ -6,13 +6,15 @@
 use super::{
     Handler,
     ends::End,
-    pacing,
     wire::{BACKLOG_BYTES, IDLE_BYTES},
 };
 use crate::{
     admission::{WorkBudget, offload},
     api::redis::{
-        node::messages::inbox::{AwaitGuard, Inbox},
+        node::{
+            messages::inbox::{AwaitGuard, Inbox},
+            pacing,
+        },
         protocol::reply::Reply,
     },
     memory,

@@ -1,6 +1,7 @@
 //! The state of a node that all its Redis clients share.
 //!
 //! - `clients` lists the clients, `pause` pauses them, and `wait_queues` orders the blocked ones.
+//! - `pacing` keeps a busy client from delaying others.
 //! - `messages`: Pub/Sub, keyspace notifications and client-side caching.
 //! - `script_cache` has the scripts, and `catalog` says who sees which `library` of functions.
 //! - `command_stats` counts commands, and `costs` predicts the expensive ones.
@@ -14,6 +15,7 @@ pub(super) mod costs;
 pub(super) mod library;
 pub(super) mod messages;
 pub(super) mod other_shards;
+pub(super) mod pacing;
 pub(super) mod pause;
 pub(super) mod script_cache;
 pub(super) mod topology;

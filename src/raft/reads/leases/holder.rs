@@ -19,6 +19,7 @@ use super::{
     unapplied::{Conflicts, Unapplied},
 };
 use crate::{
+    admission::event_loop::LongMutex,
     error::NodeRef,
     observe::{LeaseRead, LeaseReads, step},
     planted::{self, Bug},
@@ -39,7 +40,7 @@ pub(crate) struct OwnLease {
     grantor: Mutex<Option<NodeRef>>,
     /// Whether a LEASE read has arrived since the last round of `run`.
     was_wanted: AtomicBool,
-    unapplied: Mutex<Unapplied>,
+    unapplied: LongMutex<Unapplied>,
     counts: LeaseReads,
 }
 
@@ -50,7 +51,7 @@ impl OwnLease {
             holder: Mutex::new(Holder::new(boot_counter)),
             grantor: Mutex::default(),
             was_wanted: AtomicBool::new(false),
-            unapplied: Mutex::default(),
+            unapplied: LongMutex::default(),
             counts,
         }
     }

@@ -22,6 +22,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::task::yield_now;
 
 use super::{
     fanout::Fanout,
@@ -29,8 +30,8 @@ use super::{
     subscriptions::Subscriptions,
 };
 use crate::{
-    admission::SoftLimit,
-    api::redis::{protocol::reply::Reply, values::pattern::Pattern},
+    admission::{ITEM_BYTES, SoftLimit, event_loop::LongMutex, offload},
+    api::redis::{node::pacing, protocol::reply::Reply, values::pattern::Pattern},
     error::Error,
     memory,
     service::{Access, Published, RoleId},
@@ -87,6 +88,11 @@ pub(crate) fn suits_patterns(channel: &[u8]) -> bool {
     !channel.starts_with(SHARDED)
 }
 
+/// What comparing a channel with so many patterns may cost, as bytes for [`offload`].
+pub(super) fn matching_bytes(patterns: usize, channel: &[u8]) -> usize {
+    patterns * (ITEM_BYTES / 8 + 4 * channel.len())
+}
+
 /// Whether a subscription to this channel or pattern gets notifications of changed keys. A pattern
 /// must begin like their channels, because clients with the pattern `*` do not expect them.
 pub(crate) fn gets_notifications(name: &Bytes) -> bool {
@@ -136,7 +142,7 @@ pub(crate) struct BurstPauses(usize);
 /// The subscriptions of all clients of this node.
 pub(crate) struct Channels {
     access: Arc<Access>,
-    topics: Mutex<Topics>,
+    topics: LongMutex<Topics>,
     /// Lets all inboxes share one delivery. Locked after `topics`.
     fanout: Mutex<Fanout<Delivery>>,
     /// The subscriptions on other members.
@@ -151,6 +157,8 @@ pub(crate) struct Channels {
 struct Topics {
     channels: BTreeMap<Bytes, Subscribers>,
     patterns: BTreeMap<Bytes, (Pattern, Subscribers)>,
+    /// The subscribers of all `patterns` together.
+    pattern_subscribers: usize,
     /// The clients that have sent MONITOR.
     monitors: Subscribers,
 }
@@ -179,6 +187,12 @@ impl Topics {
         exact.into_iter().chain(patterns.map(|(name, (_, subscribers))| (Some(name), subscribers)))
     }
 
+    /// What a message on a channel may cost, as bytes for [`offload`].
+    fn bytes_of_work(&self, channel: &[u8]) -> usize {
+        let exact = self.channels.get(channel).map_or(0, BTreeMap::len);
+        exact * ITEM_BYTES + matching_bytes(self.pattern_subscribers, channel)
+    }
+
     fn all(&self) -> impl Iterator<Item = (&Bytes, &Subscribers)> {
         let patterns = self.patterns.iter().map(|(name, (_, all))| (name, all));
         self.channels.iter().chain(patterns)
@@ -204,7 +218,8 @@ impl Topics {
                 &mut self.patterns.entry(name.clone()).or_insert_with(new).1
             }
         };
-        subscribers.insert(inbox.id, Arc::clone(inbox));
+        let is_new = subscribers.insert(inbox.id, Arc::clone(inbox)).is_none();
+        self.pattern_subscribers += usize::from(is_new && kind == Kind::Pattern);
         subscribers.len()
     }
 
@@ -215,7 +230,8 @@ impl Topics {
             Kind::Pattern => self.patterns.get_mut(name).map(|(_, subscribers)| subscribers),
         };
         let Some(subscribers) = subscribers else { return 0 };
-        subscribers.remove(&inbox.id);
+        let was_there = subscribers.remove(&inbox.id).is_some();
+        self.pattern_subscribers -= usize::from(was_there && kind == Kind::Pattern);
         let left = subscribers.len();
         if left == 0 {
             match kind {
@@ -230,7 +246,7 @@ impl Topics {
 impl Channels {
     /// `unread` counts the messages that subscribers have not read.
     pub(crate) fn new(access: Arc<Access>, unread: Arc<SoftLimit>) -> Arc<Self> {
-        let (topics, all_subscriptions) = (Mutex::default(), Subscriptions::new());
+        let (topics, all_subscriptions) = (LongMutex::default(), Subscriptions::new());
         let (fanout, is_monitored) = Default::default();
         Arc::new(Self { access, topics, fanout, all_subscriptions, unread, is_monitored })
     }
@@ -306,6 +322,10 @@ impl Channels {
     /// Delivers a message to the subscribers on this node. Returns how many get it.
     pub(crate) fn deliver(&self, notice: &Notice<'_>) -> usize {
         let topics = self.topics.lock();
+        offload(topics.bytes_of_work(&notice.published.channel), || self.fan_out(&topics, notice))
+    }
+
+    fn fan_out(&self, topics: &Topics, notice: &Notice<'_>) -> usize {
         let (mut may_read, mut message, mut count) = (self.may_read(notice), None, 0);
         for (pattern, subscribers) in topics.matching(notice) {
             let recipients = subscribers.values().filter(|inbox| {
@@ -317,7 +337,7 @@ impl Channels {
             });
         }
         drop(message);
-        self.make_room(&topics);
+        self.make_room(topics);
         count
     }
 
@@ -351,7 +371,14 @@ impl Channels {
         pauses.0 = pauses.0.saturating_sub(published.message.len() / BYTES_PER_PAUSE);
         let is_awaited =
             |all: &Subscribers| is_draining(all) || all.values().any(|inbox| inbox.has_grace());
-        self.pace(pauses, |topics| topics.matching(&notice).any(|(_, all)| is_awaited(all))).await;
+        let bytes = self.topics.lock().bytes_of_work(&published.channel);
+        if pacing::is_over(1 + bytes / 1024) {
+            yield_now().await;
+        }
+        let has_backlog = |topics: &Topics| {
+            offload(bytes, || topics.matching(&notice).any(|(_, all)| is_awaited(all)))
+        };
+        self.pace(pauses, has_backlog).await;
         self.deliver(&notice)
     }
 
@@ -411,7 +438,10 @@ impl Channels {
         let mut may_read = self.may_read(&notice);
         let count =
             |(_, all): (_, &Subscribers)| all.values().filter(|inbox| may_read(inbox)).count();
-        let here: usize = self.topics.lock().matching(&notice).map(count).sum();
+        let topics = self.topics.lock();
+        let bytes = topics.bytes_of_work(&published.channel);
+        let here: usize = offload(bytes, || topics.matching(&notice).map(count).sum());
+        drop(topics);
         here + self.all_subscriptions.receivers(&published.channel)
     }
 

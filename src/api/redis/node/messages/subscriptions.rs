@@ -28,8 +28,9 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::channels::{Kind, suits_patterns};
+use super::channels::{Kind, matching_bytes, suits_patterns};
 use crate::{
+    admission::{event_loop::LongMutex, offload},
     api::redis::{protocol::arguments::number, values::pattern::Pattern},
     error::{Error, NodeRef, Result},
     service::ClusterView,
@@ -58,7 +59,7 @@ pub(crate) struct Subscriptions {
     /// The number of this node's last change.
     last: watch::Sender<u64>,
     /// By the id of the member.
-    others: Mutex<BTreeMap<u64, PeerSubscriptions>>,
+    others: LongMutex<BTreeMap<u64, PeerSubscriptions>>,
 }
 
 /// The subscriptions on this node.
@@ -155,7 +156,7 @@ impl PeerSubscriptions {
 
 impl Subscriptions {
     pub(crate) fn new() -> Arc<Self> {
-        let (own, others) = (Mutex::new(LocalSubscriptions::new()), Mutex::default());
+        let (own, others) = (Mutex::new(LocalSubscriptions::new()), LongMutex::default());
         Arc::new(Self { own, last: watch::Sender::new(0), others })
     }
 
@@ -208,7 +209,8 @@ impl Subscriptions {
             let matches = |pattern: &Pattern| suits && pattern.matches(channel);
             let patterns = told.patterns.values().filter(|(pattern, _)| matches(pattern));
             let exact = told.channels.get(channel).copied().unwrap_or(0);
-            exact + patterns.map(|(_, count)| count).sum::<usize>()
+            let bytes = matching_bytes(told.patterns.len(), channel);
+            exact + offload(bytes, || patterns.map(|(_, count)| count).sum::<usize>())
         })
     }
 
