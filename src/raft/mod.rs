@@ -81,6 +81,7 @@ pub use replication::tail::Tail;
 pub use replication::turns::Turn;
 pub use replication::window::{Slot, Window};
 pub use start::Hooks;
+pub use storage::gaps::Gaps;
 pub use storage::replay::{Replayed, replay};
 pub use storage::state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
 pub use types::{Outcomes, PeerNode, Proposal, TypeConfig};

@@ -3,6 +3,7 @@
 pub(super) mod disk_admission;
 pub(super) mod freeing;
 pub(super) mod full_disk;
+pub(super) mod gaps;
 pub(super) mod log;
 pub(super) mod oversized;
 pub(super) mod replay;

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use super::{oversized, state_machine::apply_log_with};
+use super::{gaps::Gaps, oversized, state_machine::apply_log_with};
 use crate::{
     memory,
     state::{LARGEST_VALUE_BYTES, Machine, SnapshotDecoder},
@@ -42,7 +42,9 @@ pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<(Machine, u64
         let applied = machine.last_applied().map_or(0, |last| last.index);
         check_memory(|| peak_bytes + log.bytes_since(applied))
     };
+    let mut gaps = Gaps::default();
     let machine = apply_log_with(machine, log, end, |machine, next| {
+        gaps.fill(machine)?;
         check(machine)?;
         make_room(next.oversized_bytes(machine))
     })?;

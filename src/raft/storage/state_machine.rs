@@ -598,7 +598,7 @@ pub(super) fn apply_log_with(
     mut machine: Machine,
     log: &Log,
     to: u64,
-    mut check: impl FnMut(&Machine, &Change) -> io::Result<()>,
+    mut check: impl FnMut(&mut Machine, &Change) -> io::Result<()>,
 ) -> io::Result<Machine> {
     if machine.is_unloaded() {
         return Err(io::Error::other("this node is installing a snapshot; try again afterwards"));
@@ -613,7 +613,7 @@ pub(super) fn apply_log_with(
             let entry = convert::entry(record).map_err(failed)?;
             let change = Change::decode(entry)?;
             memory::return_free_pages();
-            check(&machine, &change)?;
+            check(&mut machine, &change)?;
             change.apply(&mut machine);
             machine.take_garbage();
         }

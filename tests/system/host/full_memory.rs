@@ -172,15 +172,12 @@ pub async fn a_move() {
     shards.shards.iter_mut().for_each(Cluster::kill_all);
 }
 
-/// Each page of the allocator keeps a few small values, and large ones cannot use the gaps.
-pub async fn large_values_follow_scattered_small_ones() {
-    let mut cluster = Cluster::prepare(&Options { nodes: 1, args: Vec::new() });
-    let _groups = limit(LIMIT, cluster.nodes.iter_mut());
-    cluster.start_all();
-    cluster.wait_ready().await;
-    let client = cluster.client(0);
+/// Fills `usable` bytes with small values, deletes most of them, and writes `large_bytes` of large
+/// ones. Each page of the allocator keeps a few small values, and large ones cannot use the gaps.
+/// Returns the small value, which the key `800` still has.
+async fn leave_gaps(client: &Rpc, usable: u64, large_bytes: u64) -> Bytes {
     let (small, large) = (noise(450), noise(2100));
-    let keys: Vec<u64> = (0..usable() / 560).collect();
+    let keys: Vec<u64> = (0..usable / 560).collect();
     let few_stay = |n: &&u64| !n.is_multiple_of(8);
     for part in keys.chunks(1000) {
         let all = part.iter().map(|n| set("", n.to_string(), small.clone()));
@@ -192,10 +189,20 @@ pub async fn large_values_follow_scattered_small_ones() {
         let most = part.iter().filter(few_stay).map(delete).map(Operation::Delete);
         client.batch(most.collect(), PATIENCE).await.unwrap();
     }
-    for n in 0..usable() * 7 / 10 / 1_100_000 {
+    for n in 0..large_bytes / 1_100_000 {
         let all = (0..500).map(|at| set("", format!("large-{n}-{at}"), large.clone()));
         client.batch(all.collect(), PATIENCE).await.unwrap();
     }
+    small
+}
+
+pub async fn large_values_follow_scattered_small_ones() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 1, args: Vec::new() });
+    let _groups = limit(LIMIT, cluster.nodes.iter_mut());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let client = cluster.client(0);
+    let small = leave_gaps(&client, usable(), usable() * 7 / 10).await;
     eventually("the gaps to go", PATIENCE, async || {
         let memory = client.call(pb::GetLimitsRequest {}).await?.memory;
         let gaps = memory.iter().find(|part| part.name == "gaps").unwrap().value;
@@ -207,6 +214,25 @@ pub async fn large_values_follow_scattered_small_ones() {
     let (most, mark) = (cluster.nodes[0].most_resident_bytes(), Watermarks::of(LIMIT).resident);
     assert!(most < mark.midpoint(LIMIT), "the node had {most} bytes");
     assert_eq!(client.get("800").await.unwrap(), Some(small));
+    cluster.kill_all();
+}
+
+/// The node writes no snapshot, so its restart passes through the same states.
+pub async fn a_replay_fills_its_gaps() {
+    const LIMIT: u64 = 512 * MIB;
+    let args = vec!["--snapshot-log-bytes=1Gi".to_owned()];
+    let mut cluster = Cluster::prepare(&Options { nodes: 1, args });
+    let _groups = limit(LIMIT, cluster.nodes.iter_mut());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let usable = MemoryBudget::of(LIMIT).entries;
+    let small = leave_gaps(&cluster.client(0), usable, usable * 8 / 10).await;
+    assert_below(LIMIT, "gaps", cluster.nodes.iter_mut());
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_ready().await;
+    assert_below(LIMIT, "the replay", cluster.nodes.iter_mut());
+    assert_eq!(cluster.client(0).get("800").await.unwrap(), Some(small));
     cluster.kill_all();
 }
 

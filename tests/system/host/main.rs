@@ -77,6 +77,9 @@ fn main() -> ExitCode {
         trial("full_memory::large_values_follow_scattered_small_ones", &None, || {
             block_on(full_memory::large_values_follow_scattered_small_ones())
         }),
+        trial("full_memory::a_replay_fills_its_gaps", &None, || {
+            block_on(full_memory::a_replay_fills_its_gaps())
+        }),
         trial("full_memory::the_size_of_values_changes_at_full_speed", &None, || {
             block_on(full_memory::the_size_of_values_changes_at_full_speed())
         }),
