@@ -1,4 +1,7 @@
-//! A cluster of the last release and this one: leader transfers with read leases, and large values.
+//! A cluster of an earlier release and this one: leader transfers with read leases, and large
+//! values.
+
+use std::path::Path;
 
 use larder::proto::v1 as pb;
 
@@ -37,12 +40,12 @@ async fn leadership_moves_between_releases_under_read_leases() {
     }
 }
 
-/// The older member copies the values that this one shares.
+/// Release 0.5 copies the values that later ones share, and an upgrade may skip releases.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_node_proposes_more_copies_of_large_values_than_the_last_release_accepts() {
+async fn no_node_proposes_more_copies_of_large_values_than_release_0_5_accepts() {
     let args = vec!["--memory-limit=512Mi".into()];
     let mut cluster = Cluster::prepare(&Options { args, ..Options::default() });
-    cluster.nodes[0].program = built(&last_release());
+    cluster.nodes[0].program = built(Path::new("a7fde22b"));
     cluster.start_all();
     cluster.wait_ready().await;
     for node in &cluster.nodes[..2] {
