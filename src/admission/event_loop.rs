@@ -38,7 +38,7 @@ use futures::FutureExt;
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::{Builder, Handle, Runtime, RuntimeFlavor},
-    task::block_in_place,
+    task::{AbortHandle, JoinSet, block_in_place},
 };
 
 pub use self::{
@@ -99,12 +99,13 @@ impl EventLoop {
     }
 
     /// Runs work of clients as a guest: on the loop while that does no harm, and else on the pool.
-    /// The result must be all that a task of either does. Dropping it ends the work.
-    pub fn host<F>(&self, work: F) -> impl Future<Output = ()> + Send + use<F>
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        Guest::new(self.clone(), work.boxed()).run()
+    /// Aborting its task ends the work on either side.
+    pub fn host(
+        &self,
+        tasks: &mut JoinSet<()>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
+        tasks.spawn_on(Guest::new(self.clone(), work.boxed()).run(), &self.own)
     }
 }
 

@@ -96,7 +96,7 @@ pub async fn serve<P: Protocol>(
                 let connection = port.open(address);
                 let served = run(stream, connection, Arc::clone(&protocol), Arc::clone(&options));
                 match event_loop {
-                    Some(event_loop) => tasks.spawn(event_loop.host(served)),
+                    Some(event_loop) => event_loop.host(&mut tasks, served),
                     None => tasks.spawn(served),
                 };
             }
@@ -128,11 +128,12 @@ fn run(
 ) -> impl Future<Output = ()> {
     async move {
         if let Some(first) = first_byte(&stream, &*protocol, &connection).await {
+            let cut = pin!(connection.cut());
             tokio::select! {
                 // A connection that is refused and cut off at once still sends its refusal.
                 biased;
                 () = serve_connection(stream, first, &*protocol, &connection, &options) => {}
-                () = when_woken(connection.cut()) => {}
+                () = when_woken(cut) => {}
             }
         }
         connection.closed();
@@ -278,14 +279,15 @@ async fn serve_requests(
     let mut http = pin!(protocol.connection(stream, connection));
     // With jitter, so that clients that connected together do not all reconnect together.
     let age = protocol.max_age().map(|age| time::sleep(age.mul_f64(rand::random_range(0.9..1.1))));
-    let age = age.map(|age| Box::pin(when_woken(age)).fuse());
+    let age = age.map(|age| when_woken(Box::pin(age)).fuse());
     let (mut refused, mut age) = (OptionFuture::from(refused), OptionFuture::from(age));
     let mut is_trusted = true;
     // The protocol's result, or `None` if this node ends the connection.
     let mut ended = loop {
+        let ended_here = pin!(connection.ended());
         tokio::select! {
             ended = &mut http => break Some(ended),
-            () = when_woken(connection.ended()) => break None,
+            () = when_woken(ended_here) => break None,
             Some(()) = &mut refused => {
                 is_trusted = false;
                 connection.end("its certificate is no longer trusted");

@@ -5,13 +5,14 @@
 
 use std::{
     future::poll_fn,
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
 };
+
+use futures::FutureExt;
 
 /// Wakes a task, and notes that it has.
 struct Signal {
@@ -26,10 +27,10 @@ impl Wake for Signal {
     }
 }
 
-/// The output of a future that is rarely ready.
-pub(super) async fn when_woken<F: Future>(future: F) -> F::Output {
-    let (mut future, mut last) = (pin!(future), None::<Arc<Signal>>);
-    poll_fn(|context| {
+/// The output of a future that is rarely ready. The caller pins it, or it would be stored twice.
+pub(super) fn when_woken<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
+    let mut last = None::<Arc<Signal>>;
+    poll_fn(move |context| {
         let still_waits = |signal: &Signal| {
             !signal.is_woken.load(Ordering::Acquire) && signal.task.will_wake(context.waker())
         };
@@ -38,16 +39,14 @@ pub(super) async fn when_woken<F: Future>(future: F) -> F::Output {
         }
         let signal = Signal { is_woken: false.into(), task: context.waker().clone() };
         let waker = Waker::from(Arc::clone(last.insert(signal.into())));
-        future.as_mut().poll(&mut Context::from_waker(&waker))
+        future.poll_unpin(&mut Context::from_waker(&waker))
     })
-    .await
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
-    use futures::FutureExt;
     use tokio::sync::oneshot;
 
     use super::*;

@@ -1,8 +1,8 @@
 //! Work of clients that moves between the loop and the pool.
 //!
-//! A guest's *home* is the task that first polls it. To run on the other side, it spawns a task
-//! there, which owns the work during that *visit*. It moves only between two polls, so a measured
-//! piece of work stays on one thread.
+//! A guest's *home* is a task of the loop. To run on the pool, it spawns a task there, which owns
+//! the work during that *visit*. It moves only between two polls, so a measured piece of work stays
+//! on one thread.
 
 use std::{
     cell::Cell,
@@ -16,7 +16,7 @@ use std::{
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{EventLoop, is_on_loop};
+use super::EventLoop;
 use crate::threshold;
 
 threshold! {
@@ -53,6 +53,7 @@ pub async fn on_pool<F: Future>(future: F) -> F::Output {
         .await
 }
 
+/// Each idle connection has one. It is boxed, because the futures that own it have several copies.
 pub(super) struct Guest {
     host: EventLoop,
     work: BoxFuture<'static, ()>,
@@ -65,20 +66,17 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    pub(super) fn new(host: EventLoop, work: BoxFuture<'static, ()>) -> Self {
-        Self { ticket: host.load.ticket(), host, work, away_until: None, has_run: false }
+    pub(super) fn new(host: EventLoop, work: BoxFuture<'static, ()>) -> Box<Self> {
+        Box::new(Self { ticket: host.load.ticket(), host, work, away_until: None, has_run: false })
     }
 
-    /// Runs the work to its end, at home and on visits.
-    pub(super) async fn run(self) {
-        let (mut guest, is_home_on_loop) = (self, is_on_loop());
-        while let Some(leaving) = guest.stay(is_home_on_loop).await {
-            let EventLoop { own, pool, .. } = &leaving.host;
-            let other = if is_home_on_loop { pool } else { own }.clone();
+    /// Runs the work to its end, at home and on visits. This must be a task of the loop.
+    pub(super) async fn run(mut self: Box<Self>) {
+        while poll_fn(|context| self.poll_on_loop(context)).await {
             // The set aborts the visit if this future is dropped.
-            let mut visit = JoinSet::new();
-            visit.spawn_on(leaving.stay(!is_home_on_loop), &other);
-            guest = match visit.join_next().await {
+            let (mut visit, pool) = (JoinSet::new(), self.host.pool.clone());
+            visit.spawn_on(self.visit(), &pool);
+            self = match visit.join_next().await {
                 Some(Ok(Some(returning))) => returning,
                 Some(Err(error)) if error.is_panic() => resume_unwind(error.into_panic()),
                 _ => return,
@@ -86,14 +84,10 @@ impl Guest {
         }
     }
 
-    /// Polls the work on one side. Returns the guest if it must move, and `None` once it is done.
-    async fn stay(mut self, is_on_loop: bool) -> Option<Self> {
+    /// Polls the work on the pool. Returns the guest if it may go home, and `None` once it is done.
+    async fn visit(mut self: Box<Self>) -> Option<Box<Self>> {
         self.has_run = false;
-        let moves = poll_fn(|context| match is_on_loop {
-            true => self.poll_on_loop(context),
-            false => self.poll_on_pool(context),
-        });
-        moves.await.then_some(self)
+        poll_fn(|context| self.poll_on_pool(context)).await.then_some(self)
     }
 
     /// Ready with `true` if the guest must leave.

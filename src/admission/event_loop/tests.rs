@@ -33,12 +33,13 @@ async fn reach_loop() {
 /// Runs a guest to its end, from the moment at which it is on the loop.
 async fn as_guest(event_loop: &EventLoop, work: impl Future<Output = ()> + Send + 'static) {
     let (done, is_done) = oneshot::channel();
-    let guest = event_loop.host(async {
+    let mut tasks = JoinSet::new();
+    event_loop.host(&mut tasks, async {
         reach_loop().await;
         work.await;
         done.send(()).unwrap();
     });
-    tokio::spawn(guest).await.unwrap();
+    tasks.join_all().await;
     is_done.await.unwrap();
 }
 
@@ -156,15 +157,15 @@ fn served_in_a_turn(work: fn()) -> usize {
 }
 
 #[test]
-fn a_guest_ends_with_its_home() {
+fn a_guest_on_the_pool_ends_with_its_home() {
     with_loop(async |event_loop| {
         let ((arrived, has_arrived), (kept, dropped)) = (oneshot::channel(), oneshot::channel());
-        let home = tokio::spawn(event_loop.host(async move {
+        let mut tasks = JoinSet::new();
+        let home = event_loop.host(&mut tasks, async move {
             let _kept: oneshot::Sender<()> = kept;
-            reach_loop().await;
-            arrived.send(()).unwrap();
+            on_pool(async { arrived.send(()).unwrap() }).await;
             pending().await
-        }));
+        });
         has_arrived.await.unwrap();
         home.abort();
         assert!(dropped.await.is_err());
