@@ -238,7 +238,7 @@ impl Frontend {
     }
 
     /// Resolves the keyspace's name, and writes `command` there. Retries as `write` describes.
-    pub(crate) async fn write_command(
+    async fn write_command(
         cache: &dyn Cache,
         name: KeyspaceName,
         mut command: Command,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
     admission::{ITEM_BYTES, WorkBudget, offload, too_long, transfer_time},
-    error::{Error, Result},
+    error::{Error, Rejection, Result},
     planted::{self, Bug},
     raft::number_forwarded,
     service::{
@@ -210,14 +210,14 @@ impl Frontend {
         let (begun, keyspace, before) = (Instant::now(), &group.0, work.extend(ctx).timeout);
         let mut consistency =
             if is_head || work.is_long() { Consistency::Linearizable } else { Consistency::Lease };
-        let (optimistic, done) = loop {
+        let (id, optimistic, done) = loop {
             let (id, view) =
                 self.frozen_within(keyspace, reach, consistency, ctx.remaining(begun)).await?;
             work.begin_attempt().await;
             let mut optimistic = OptimisticTxn::new(view);
             let done = self.run_on_copy(id, reach, &mut optimistic, transaction, work, ctx)?;
             if consistency == Consistency::Linearizable {
-                break (optimistic, done);
+                break (id, optimistic, done);
             }
             // The log checks what is in the read set, and only if the transaction writes. Otherwise
             // the transaction runs again, or a quorum confirms what it has read.
@@ -229,7 +229,7 @@ impl Frontend {
             let found: Vec<_> = if only_reads { optimistic.read().collect() } else { Vec::new() };
             let left = work.extend(ctx).remaining(begun);
             if !only_reads || self.read_set_holds(keyspace, &found, left).await? {
-                break (optimistic, done);
+                break (id, optimistic, done);
             }
         };
         // Scripts can extend the deadline. Add only the extension from this attempt.
@@ -257,14 +257,20 @@ impl Frontend {
         let waits = !work.is_for_caller() && operation.payload_bytes() > MAX_BATCH_BYTES;
         let more = if waits { transfer_time(operation.payload_bytes()) } else { Duration::ZERO };
         let ctx = Ctx { timeout: ctx.timeout + more, ..ctx };
-        let mut command = Command::new(operation);
+        // By its id: the read set says nothing about a keyspace that has got the name since.
+        let mut command = Command { keyspace: id, ..Command::new(operation) };
         if let Some(ForwardedTxn { caller, answer }) = forwarded {
             number_forwarded(&mut command, *caller, answer(&done));
         }
-        let (cache, left) = (&*self.cache, ctx.remaining(begun));
-        let (_, applied) = Self::write_command(cache, keyspace.clone(), command, left).await?;
+        let applied = self.cache.write(command, ctx.remaining(begun)).await;
         let Accepted { revision, outcome: CommitOutcome { succeeded, results }, .. } =
-            Accepted::of(applied, None)?;
+            match applied.and_then(|applied| Accepted::of(applied, None)) {
+                // The next attempt resolves the name again.
+                Err(Error::Rejected(Rejection::NoKeyspace)) => {
+                    return Ok(CommitResult::Conflict(found));
+                }
+                accepted => accepted?,
+            };
         if !succeeded {
             return Ok(CommitResult::Conflict(found));
         }
@@ -366,12 +372,11 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::{
-        error::Rejection,
         observe::Metrics,
         service::{Cache, Permissions, ReplicaInfo},
         state::{
-            Answer, Applied, Condition, Found, LogPosition, MAX_BATCH_BYTES, Machine, Query, Right,
-            Stamp, Test, TouchCondition, Ttl, TtlChange, ValueType,
+            Answer, Applied, Condition, FEATURE_LEVEL, Found, LogPosition, MAX_BATCH_BYTES,
+            Machine, Policy, Query, Right, Stamp, Test, TouchCondition, Ttl, TtlChange, ValueType,
         },
     };
 
@@ -399,9 +404,13 @@ pub(crate) mod tests {
         }
 
         pub(crate) fn apply(&self, operation: Operation) -> Applied {
+            self.apply_in(0, operation)
+        }
+
+        fn apply_in(&self, keyspace: u32, operation: Operation) -> Applied {
             let mut machine = self.machine.lock();
             let index = machine.last_applied().map_or(0, |last| last.index + 1);
-            let commands = vec![Command::new(operation)];
+            let commands = vec![Command { keyspace, ..Command::new(operation) }];
             machine.apply(LogPosition { term: 1, index }, &Stamp::default(), commands).remove(0)
         }
 
@@ -421,7 +430,7 @@ pub(crate) mod tests {
                 let outcome = Outcome::Rejected(Rejection::NoRoom { needed: 1, cap: 0 });
                 return Ok(Applied { revision: 0, clock: UnixMillis(0), outcome });
             }
-            Ok(self.apply(command.operation))
+            Ok(self.apply_in(command.keyspace, command.operation))
         }
 
         async fn read(&self, query: Query, consistency: Consistency, _: Ctx) -> Result<Answer> {
@@ -430,8 +439,8 @@ pub(crate) mod tests {
             Ok(node.machine.lock().read(&query))
         }
 
-        async fn keyspace(&self, _: &str, _: Ctx) -> Result<u32> {
-            Ok(0)
+        async fn keyspace(&self, name: &str, _: Ctx) -> Result<u32> {
+            self.machine.lock().resolve(name).ok_or_else(|| Rejection::NoKeyspace.into())
         }
 
         fn replica(&self) -> &dyn ReplicaInfo {
@@ -523,6 +532,39 @@ pub(crate) mod tests {
         let deadline = Some(UnixMillis(8000));
         assert_eq!(outcome, Outcome::Touched { existed: true, deadline, value: None });
         assert_eq!(node.writes.load(Relaxed), 1, "the log gets it");
+    }
+
+    #[tokio::test]
+    async fn a_transaction_runs_again_in_a_keyspace_that_has_replaced_its_own() {
+        let node = Node::open();
+        node.apply(Operation::RaiseLevel(FEATURE_LEVEL));
+        let create = || {
+            let (name, policy) = ("jobs".into(), Policy::default());
+            node.apply(Operation::CreateKeyspace { name, cap: 0, policy });
+            node.machine.lock().resolve("jobs").unwrap()
+        };
+        let keys: Vec<_> =
+            (0..100).map(|key| Bytes::from(format!("visits of page {key}"))).collect();
+        let add = |key: &Bytes, delta| Operation::Increment {
+            key: key.clone(),
+            delta,
+            initial: 0,
+            ttl_ms: None,
+        };
+        let (old, runs) = (create(), AtomicUsize::new(0));
+        keys.iter().for_each(|key| drop(node.apply_in(old, add(key, 41))));
+        let count = |txn: &mut CheckedTxn<'_>, _| {
+            if runs.fetch_add(1, Relaxed) == 0 {
+                node.apply_in(old, Operation::DropKeyspace);
+                create();
+            }
+            keys.iter().map(|key| txn.write(add(key, 1)).unwrap()).collect::<Vec<_>>()
+        };
+        let (frontend, keyspace) = (node.frontend(), "jobs".to_owned().try_into().unwrap());
+        let (mut work, ctx) = (WorkBudget::unlimited(), Ctx::default());
+        let done = frontend.run_solo(&keyspace, &Reach::NoKeys, count, None, &mut work, ctx).await;
+        let outcomes = done.unwrap().1;
+        assert!(matches!(outcomes[0], Outcome::Incremented { value: 1, .. }), "{:?}", outcomes[0]);
     }
 
     /// Runs transactions at the same time. Each counts in one key, and then does something else.
