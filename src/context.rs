@@ -1,4 +1,5 @@
-//! [`Ctx`]: who sends a request, and how long the caller waits.
+//! [`Ctx`]: who sends a request, and how long the caller waits. [`WriteDeadline`]: what that means
+//! for a write.
 
 use std::{
     net::{IpAddr, Ipv6Addr, SocketAddr},
@@ -7,11 +8,22 @@ use std::{
 
 use tokio::time::Instant;
 
+/// No attempt of a write begins with less time left, or with less than a fifth of its request's.
+/// Its outcome would stay unknown, and so would a refusal that arrives too late.
+const COMMIT_TIME: Duration = Duration::from_millis(400);
+/// How long a pop that was sent waits for its outcome.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// What a request carries besides its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ctx {
     /// How long the caller still waits. A forwarded request takes the remaining time along.
     pub timeout: Duration,
+    /// How long the caller has waited for the earlier steps of the request.
+    pub spent: Duration,
+    /// Whether the request pops, so that an unknown outcome would lose a job. `timeout` then
+    /// decides only whether its write is sent.
+    pub pops: bool,
     /// The caller's role.
     pub role: RoleId,
     /// The caller's address; `None` for this node's own requests.
@@ -34,6 +46,8 @@ impl Ctx {
     pub const fn within(timeout: Duration) -> Self {
         Self {
             timeout,
+            spent: Duration::ZERO,
+            pops: false,
             role: RoleId::NODE,
             from: None,
             takes_large_values: true,
@@ -44,7 +58,62 @@ impl Ctx {
 
     /// The context for the next step of a request that started at `begun`.
     pub fn remaining(self, begun: Instant) -> Self {
-        Self { timeout: self.timeout.saturating_sub(begun.elapsed()), ..self }
+        let elapsed = begun.elapsed();
+        Self { timeout: self.timeout.saturating_sub(elapsed), spent: self.spent + elapsed, ..self }
+    }
+
+    /// The same after a wait that the caller has asked for, and which leaves the time for one
+    /// write.
+    pub fn after_wait(self, begun: Instant) -> Self {
+        Self { spent: Duration::ZERO, ..self.remaining(begun) }
+    }
+
+    /// Whether an attempt that begins now has the time to commit.
+    pub fn has_time_to_commit(self) -> bool {
+        self.timeout > self.commit_time()
+    }
+
+    fn commit_time(self) -> Duration {
+        COMMIT_TIME.min((self.spent + self.timeout) / 5)
+    }
+
+    /// The deadline of a write that begins now.
+    pub fn write_deadline(self) -> WriteDeadline {
+        let now = Instant::now();
+        let (due, begin_by) =
+            (now + self.timeout, now + self.timeout.saturating_sub(self.commit_time()));
+        let end = if self.pops { due.max(now + OUTCOME_TIMEOUT) } else { due };
+        WriteDeadline { begin_by, due, end }
+    }
+}
+
+/// The times that bound a write, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WriteDeadline {
+    /// A write that is still queued at this time is refused, and surely not applied.
+    pub begin_by: Instant,
+    /// The deadline of its request, which the next node on its way gets.
+    pub due: Instant,
+    /// When the caller stops waiting for the outcome of a write that was sent.
+    pub end: Instant,
+}
+
+impl WriteDeadline {
+    /// For a write that is due at this time.
+    pub fn at(due: Instant) -> Self {
+        Ctx::within(due.saturating_duration_since(Instant::now())).write_deadline()
+    }
+
+    /// The same for a write of another node. That node knows whether it pops, and cancels its call
+    /// when it gives up.
+    pub fn forwarded(due: Instant) -> Self {
+        let timeout = due.saturating_duration_since(Instant::now());
+        Ctx { pops: true, ..Ctx::within(timeout) }.write_deadline()
+    }
+
+    /// Whether the caller waits for the outcome beyond the deadline of its request.
+    pub fn outlasts_request(&self) -> bool {
+        self.end > self.due
     }
 }
 
@@ -91,5 +160,25 @@ impl Owner {
             address => address,
         };
         Some(Self { role: ctx.role, address })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_to_commit_does_not_shrink_with_the_time_that_is_left() {
+        for (timeout_ms, commit_ms) in [(2800, 400), (100, 20)] {
+            let [timeout, commit] = [timeout_ms, commit_ms].map(Duration::from_millis);
+            let (mut ctx, last) = (Ctx::within(timeout), Instant::now() + timeout - commit);
+            while ctx.has_time_to_commit() {
+                assert_eq!(ctx.write_deadline().begin_by, last);
+                let begun = Instant::now();
+                tokio::time::advance(Duration::from_millis(10)).await;
+                ctx = ctx.remaining(begun);
+            }
+            assert_eq!(Instant::now(), last);
+        }
     }
 }

@@ -23,6 +23,10 @@ pub struct Call {
     /// Set for a write that must not be repeated, if the node has named a LogEnd.
     #[prost(message, optional, tag = "22")]
     pub number: ::core::option::Option<WriteNumber>,
+    /// Whether the request pops. The timeout then decides only whether its write is sent, and the
+    /// caller waits up to a minute for the outcome. From release 0.7.
+    #[prost(bool, tag = "24")]
+    pub pops: bool,
     #[prost(
         oneof = "call::Request",
         tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 23"

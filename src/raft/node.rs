@@ -50,6 +50,7 @@ use super::{
     types::{Metrics, StoredMembership, TypeConfig},
 };
 use crate::{
+    context::WriteDeadline,
     error::{Error, NodeRef, Result},
     state::{Applied, Command, Cost, codec::encode_command},
     store::Log,
@@ -240,7 +241,12 @@ impl Node {
     /// # Errors
     /// `NotLeader` if this node does not lead. `ResourceExhausted` if it
     /// [refuses writes](Self::refuses_writes), unless the command removes data.
-    pub async fn propose(&self, command: Bytes, cost: &Cost, deadline: Instant) -> Result<Applied> {
+    pub async fn propose(
+        &self,
+        command: Bytes,
+        cost: &Cost,
+        deadline: WriteDeadline,
+    ) -> Result<Applied> {
         self.propose_with(command, cost, Priority::Client, deadline).await
     }
 
@@ -248,7 +254,7 @@ impl Node {
     /// clients, and their queue cannot refuse it.
     pub(crate) async fn propose_own(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
         let cost = self.cost_of(&decoded(&command)?);
-        self.propose_with(command, &cost, Priority::Leader, deadline).await
+        self.propose_with(command, &cost, Priority::Leader, WriteDeadline::at(deadline)).await
     }
 
     /// As [`Self::propose`], for a batch of transactions, which goes first after a
@@ -256,7 +262,7 @@ impl Node {
     pub(crate) async fn propose_batch(
         &self,
         batch: &Command,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<Applied> {
         let cost = self.cost_of(batch);
         self.propose_with(encode_command(batch), &cost, Priority::Batch, deadline).await
@@ -267,7 +273,7 @@ impl Node {
         command: Bytes,
         cost: &Cost,
         priority: Priority,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<Applied> {
         if self.refuses_writes() && self.is_leader() {
             self.admit_on_full_disk(&command)?;

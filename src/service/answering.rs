@@ -168,7 +168,8 @@ impl Answering {
     async fn run(&self, call: Result<Call>, stream: &ReplyStream) -> Result<EncodedResult> {
         debug_assert!(self.frontend.sharded().is_none(), "a node may pass on a call");
         let call = call?;
-        let ctx = Ctx::within(Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT));
+        let timeout = Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT);
+        let ctx = Ctx { pops: call.pops, ..Ctx::within(timeout) };
         let write_number =
             call.number.map(|number| self.router.check_number(number)).transpose()?;
         match call.request {

@@ -27,6 +27,7 @@ use super::{
     relay::Published,
 };
 use crate::{
+    context::WriteDeadline,
     error::{Error, NodeRef, Result},
     history::{Event, Page, Position},
     observe::{Figures, MAX_SAMPLES, Parents, ReadCount},
@@ -135,7 +136,7 @@ impl<'a> MemberClient<'a> {
         &self,
         commands: Vec<EncodedCommand>,
         answer_bytes: usize,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Vec<Result<Applied>> {
         let count = commands.len();
         let all = |error: Error| vec![Err(error); count];
@@ -145,9 +146,9 @@ impl<'a> MemberClient<'a> {
             header: self.header(),
             traceparents: traced.map(|command| command.parents.traceparent()).collect(),
             commands: commands.into_iter().map(|command| command.bytes).collect(),
-            timeout_ms: millis_left(deadline),
+            timeout_ms: millis_left(deadline.due),
         };
-        let answer = match self.ask_leader(request, answer_bytes, deadline).await {
+        let answer = match self.ask_leader(request, answer_bytes, deadline.end).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };
@@ -162,7 +163,7 @@ impl<'a> MemberClient<'a> {
         &self,
         transactions: Vec<NumberedTxn>,
         answer_bytes: usize,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Vec<Result<TxnResult>> {
         let count = transactions.len();
         let all = |error: Error| vec![Err(error); count];
@@ -173,9 +174,9 @@ impl<'a> MemberClient<'a> {
         let request = pb::RunRequest {
             header: self.header(),
             changes: transactions.into_iter().map(encode).collect(),
-            timeout_ms: millis_left(deadline),
+            timeout_ms: millis_left(deadline.due),
         };
-        let answer = match self.ask_leader(request, answer_bytes, deadline).await {
+        let answer = match self.ask_leader(request, answer_bytes, deadline.end).await {
             Ok(answer) => answer,
             Err(error) => return all(error),
         };

@@ -23,6 +23,7 @@ use super::{
     streams::{self, internal, malformed},
 };
 use crate::{
+    context::WriteDeadline,
     error::{Error, NodeRef, Result},
     history::{Event, Position},
     observe::{Parents, ReadCount},
@@ -230,7 +231,7 @@ impl peer_server::Peer for PeerService {
                 ),
             ));
         }
-        let deadline = deadline(request.timeout_ms);
+        let deadline = WriteDeadline::forwarded(deadline(request.timeout_ms));
         let traced = request.traceparents.into_iter().map(Parents::of_traceparent);
         let commands = request.commands.into_iter().zip(traced.chain(repeat(Parents::default())));
         let proposals = commands.map(|(command, parents)| async move {
@@ -278,7 +279,8 @@ impl peer_server::Peer for PeerService {
         };
         let (transactions, deadline) =
             (request.changes.into_iter().map(decode).collect(), deadline(request.timeout_ms));
-        let results = self.host.peers().runner().run(transactions, deadline).await;
+        let results =
+            self.host.peers().runner().run(transactions, WriteDeadline::forwarded(deadline)).await;
         let result = |result| match result {
             Ok(TxnResult { revision, answer }) => pb::RunResult { error: None, revision, answer },
             Err(error) => {

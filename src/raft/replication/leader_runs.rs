@@ -8,9 +8,9 @@ use std::{fmt, sync::OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use tokio::time::Instant;
 
 use crate::{
+    context::WriteDeadline,
     error::{Error, Result},
     observe::Parents,
     state::WriteNumber,
@@ -44,7 +44,9 @@ impl TxnResult {
 
 /// Runs transactions on this node, which must lead. Returns a result for each.
 pub type RunTxns = Box<
-    dyn Fn(Vec<NumberedTxn>, Instant) -> BoxFuture<'static, Vec<Result<TxnResult>>> + Send + Sync,
+    dyn Fn(Vec<NumberedTxn>, WriteDeadline) -> BoxFuture<'static, Vec<Result<TxnResult>>>
+        + Send
+        + Sync,
 >;
 
 /// Holds the handler that runs transactions on the leader.
@@ -61,7 +63,7 @@ impl Runner {
     pub async fn run(
         &self,
         transactions: Vec<NumberedTxn>,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Vec<Result<TxnResult>> {
         match self.0.get() {
             Some(run) => run(transactions, deadline).await,

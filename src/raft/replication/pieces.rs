@@ -15,6 +15,7 @@ use tokio::{
 use super::{key_locks::RetryableTxn, proposal_queue::Priority};
 use crate::{
     admission::wait_for_memory,
+    context::WriteDeadline,
     error::{Error, Result},
     memory,
     planted::{self, Bug},
@@ -88,9 +89,9 @@ impl Node {
         &self,
         command: Bytes,
         cost: &Cost,
-        deadline: Instant,
+        of_last_step: WriteDeadline,
     ) -> Result<Applied> {
-        let key_locks = self.state().key_locks();
+        let (key_locks, deadline) = (self.state().key_locks(), of_last_step.due);
         let turn = async {
             // The proposer cannot see the keys in pieces.
             while key_locks.must_wait(&command) {
@@ -139,7 +140,7 @@ impl Node {
         if is_cut {
             Milestone::LastPiece.report();
         }
-        let applied = match self.propose_step(last, deadline).await {
+        let applied = match self.propose_step(last, of_last_step).await {
             Err(Error::OutcomeUnknown(_)) if planted::has(Bug::DeniedLastStep) => {
                 return Err(interrupted(deadline));
             }
@@ -166,13 +167,13 @@ impl Node {
     /// Proposes a step before the last one. Even if the step's outcome is unknown, the command
     /// itself was surely not applied.
     async fn prepare(&self, step: Bytes, deadline: Instant) -> Result<Outcome> {
-        match self.propose_step(step, deadline).await {
+        match self.propose_step(step, WriteDeadline::at(deadline)).await {
             Err(Error::OutcomeUnknown(_)) => Err(interrupted(deadline)),
             applied => Ok(applied?.outcome),
         }
     }
 
-    async fn propose_step(&self, step: Bytes, deadline: Instant) -> Result<Applied> {
+    async fn propose_step(&self, step: Bytes, deadline: WriteDeadline) -> Result<Applied> {
         let steps = self.cost_of(&decoded(&step)?).steps;
         self.proposer.propose(step, steps, Priority::Client, deadline).await
     }

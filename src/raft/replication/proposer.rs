@@ -63,6 +63,7 @@ use super::{
 };
 use crate::{
     admission::event_loop::gather_writes,
+    context::WriteDeadline,
     error::{Error, Result},
     memory,
     observe::Parents,
@@ -81,9 +82,6 @@ use crate::{
 pub(crate) const MAX_QUEUED: usize = 16 * 1024;
 /// The pause before a refused entry is proposed again. The next heartbeat brings a lease.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// A queued command is abandoned this long before its deadline, or with a fifth of its time left.
-/// A later start would leave its outcome unknown, and so would a refusal that arrives too late.
-const COMMIT_TIME: Duration = Duration::from_millis(400);
 
 const QUEUED: u8 = 0;
 const TAKEN: u8 = 1;
@@ -112,9 +110,9 @@ impl DispatchState {
     pub async fn result<T>(
         &self,
         mut answer: oneshot::Receiver<Result<T>>,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<T> {
-        let mut until = deadline - COMMIT_TIME.min((deadline - Instant::now()) / 5);
+        let mut until = deadline.begin_by;
         loop {
             match timeout_at(until, &mut answer).await {
                 Ok(result) => return result.unwrap_or_else(|_| Err(self.shutdown_error())),
@@ -122,7 +120,7 @@ impl DispatchState {
                     let why = "the write was still queued behind other writes; try again";
                     return Err(Error::DeadlineExceeded(why.into()));
                 }
-                Err(_) if until < deadline => until = deadline,
+                Err(_) if until < deadline.end => until = deadline.end,
                 Err(_) => {
                     let why = "the deadline passed after the write was sent";
                     return Err(Error::OutcomeUnknown(why.into()));
@@ -220,7 +218,7 @@ impl Proposer {
         command: Bytes,
         steps: usize,
         priority: Priority,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<Applied> {
         let bytes = self.pending_bytes.fetch_add(command.len(), Ordering::Relaxed) + command.len();
         let _pending = PendingBytes(&self.pending_bytes, command.len());
@@ -248,7 +246,7 @@ impl Proposer {
             steps,
             priority,
             dispatch: dispatch.clone(),
-            deadline,
+            deadline: deadline.due,
             reply,
             parents,
             _step,

@@ -123,7 +123,7 @@ impl Frontend {
             let operation =
                 Operation::ClaimFill { key: key.clone(), version, ttl_ms: fill.lease_ms };
             let write = Write { keyspace: keyspace.clone(), session: None, operation };
-            let claimed = self.write(write, ctx.remaining(begun)).await;
+            let claimed = self.write(write, ctx.after_wait(begun)).await;
             match claimed.and_then(|(_, applied)| Accepted::of(applied, None)) {
                 Ok(Accepted { outcome: LeaseOutcome { token, .. }, .. }) => {
                     return Ok((got(value), Some(token)));
@@ -246,7 +246,7 @@ impl Frontend {
             {
                 // The renewal also gives a new holder its whole TTL.
                 let operation = Operation::KeepLock { name: name.clone(), token, ttl_ms: *ttl_ms };
-                let locked = self.claim(keyspace, None, operation, ctx.remaining(begun)).await?;
+                let locked = self.claim(keyspace, None, operation, ctx.after_wait(begun)).await?;
                 if is_over || locked.held {
                     return Ok(locked);
                 }

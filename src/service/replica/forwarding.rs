@@ -8,11 +8,12 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 use crate::{
     admission::event_loop::gather_writes,
+    context::WriteDeadline,
     error::{Error, NodeRef, Result},
     raft::{DispatchState, EncodedCommand, MAX_FORWARDED, Node, NumberedTxn, TxnResult, Window},
     state::{Applied, MAX_BATCH_BYTES},
@@ -59,7 +60,7 @@ pub(crate) trait Forward: Clone + Send + Sync + 'static {
         leader: &NodeRef,
         parts: Vec<Self>,
         answer_bytes: usize,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> impl Future<Output = Vec<Result<Self::Answer>>> + Send;
 }
 
@@ -75,7 +76,7 @@ impl Forward for EncodedCommand {
         leader: &NodeRef,
         commands: Vec<Self>,
         answer_bytes: usize,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Vec<Result<Applied>> {
         node.client(leader).forward(commands, answer_bytes, deadline).await
     }
@@ -94,7 +95,7 @@ impl Forward for NumberedTxn {
         leader: &NodeRef,
         transactions: Vec<Self>,
         answer_bytes: usize,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Vec<Result<TxnResult>> {
         node.client(leader).run(transactions, answer_bytes, deadline).await
     }
@@ -107,7 +108,7 @@ struct Forwarded<T: Forward> {
     answer_bytes: usize,
     /// Whether a message has taken the part, or its caller has abandoned it first.
     dispatch: DispatchState,
-    deadline: Instant,
+    deadline: WriteDeadline,
     reply: oneshot::Sender<Result<T::Answer>>,
 }
 
@@ -137,7 +138,7 @@ impl<T: Forward> Forwarder<T> {
         &self,
         part: T,
         answer_bytes: usize,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<T::Answer> {
         let (reply, answer) = oneshot::channel();
         let dispatch = DispatchState::default();
@@ -220,7 +221,12 @@ async fn send<T: Forward>(
     let Some(leader) = leader else {
         return batch.iter().map(|_| Err(Error::NotLeader { leader: None })).collect();
     };
-    let deadline = batch.iter().map(|f| f.deadline).max().unwrap_or_else(Instant::now);
+    let latest = |one: WriteDeadline, next: WriteDeadline| WriteDeadline {
+        due: one.due.max(next.due),
+        end: one.end.max(next.end),
+        ..one
+    };
+    let Some(deadline) = batch.iter().map(|f| f.deadline).reduce(latest) else { return Vec::new() };
     let parts = batch.iter().map(|f| f.part.clone()).collect();
     let answer_bytes = batch.iter().map(|f| f.answer_bytes).sum();
     let replaced = async {
@@ -248,13 +254,13 @@ fn gather<T: Forward>(
 ) -> (Vec<Forwarded<T>>, Option<Forwarded<T>>) {
     let mut batch: Vec<Forwarded<T>> = Vec::new();
     let (mut bytes, mut answers) = (0, 0);
-    let latest = first.deadline + DEADLINE_SPREAD;
+    let latest = first.deadline.due + DEADLINE_SPREAD;
     let mut next = Some(first);
     while let Some(forwarded) = next {
         let full = batch.len() == MAX_FORWARDED
             || bytes + forwarded.part.bytes() > MAX_BATCH_BYTES
             || answers + forwarded.answer_bytes > MAX_ANSWER_BYTES.get()
-            || T::IS_QUEUED && forwarded.deadline > latest;
+            || T::IS_QUEUED && forwarded.deadline.due > latest;
         if full && !batch.is_empty() {
             MAX_ANSWER_BYTES.note_if(|| answers + forwarded.answer_bytes > MAX_ANSWER_BYTES.get());
             return (batch, Some(forwarded));
@@ -272,6 +278,7 @@ fn gather<T: Forward>(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use tokio::time::Instant;
 
     use super::*;
     use crate::observe::Parents;
@@ -284,7 +291,7 @@ mod tests {
         let dispatch = DispatchState::default();
         let part =
             EncodedCommand { bytes: Bytes::from_static(b"command"), parents: Parents::default() };
-        let deadline = Instant::now();
+        let deadline = WriteDeadline::at(Instant::now());
         (
             Forwarded { part, answer_bytes, dispatch: dispatch.clone(), deadline, reply },
             (dispatch, answer),
@@ -319,9 +326,9 @@ mod tests {
     async fn abandoned_commands_are_not_sent() {
         let (tx, mut queue) = mpsc::channel(10);
         let (first, (late, waiting)) = forwarded(1);
-        let deadline = Instant::now() + Duration::from_secs(3);
+        let deadline = WriteDeadline::at(Instant::now() + Duration::from_secs(3));
         assert!(matches!(late.result(waiting, deadline).await, Err(Error::DeadlineExceeded(_))));
-        assert!(Instant::now() < deadline, "the refusal has time to arrive");
+        assert!(Instant::now() < deadline.due, "the refusal has time to arrive");
         let (gone, (_, answer)) = forwarded(1);
         drop(answer);
         let (sent, (dispatch, answer)) = forwarded(1);
@@ -329,7 +336,7 @@ mod tests {
         let (batch, carried) = gather(first, &mut queue);
         assert_eq!((batch.len(), carried.is_none()), (1, true));
         assert!(matches!(dispatch.result(answer, deadline).await, Err(Error::OutcomeUnknown(_))));
-        assert!(Instant::now() >= deadline, "a command that was sent gets all its time");
+        assert!(Instant::now() >= deadline.due, "a command that was sent gets all its time");
         assert!(matches!(dispatch.shutdown_error(), Error::OutcomeUnknown(_)));
     }
 }

@@ -16,6 +16,7 @@ use tokio::{
 use super::replicated::{Encoded, ReplicatedCache};
 use crate::{
     admission::ResponsePermit,
+    context::WriteDeadline,
     error::{Error, Result},
     memory,
     state::{
@@ -155,7 +156,7 @@ impl ReplicatedCache {
                     is_optimistic: false,
                     is_in_order: false,
                 };
-                match self.write_once(&command, deadline).await {
+                match self.write_once(&command, WriteDeadline::at(deadline)).await {
                     Ok(applied) if matches!(applied.outcome, Outcome::Txn { .. }) => {}
                     _ => return,
                 }

@@ -4,7 +4,8 @@
 //!   hop. A deposed leader rejects a write before proposing it, so the node can look for the new
 //!   leader and retry until the deadline. Each attempt has a number that is valid in one term. If
 //!   an answer is lost, this node finds the outcome by that number in its own log. A write with an
-//!   unknown outcome is never retried.
+//!   unknown outcome is never retried. [`WriteDeadline`] says when an attempt may begin, and how
+//!   long its outcome is awaited.
 //! - **Transactions** for the leader's batch travel the same way (`run_on_leader`). The leader
 //!   proposes each batch with `commit_batch`.
 //! - **Linearizable reads** get a read index from the leader, which a quorum or the leader's lease
@@ -34,6 +35,7 @@ use tokio::{
 use super::{forwarding::Forwarder, release_0_5::ReturnedCopies};
 use crate::{
     admission::{ITEM_BYTES, offload},
+    context::WriteDeadline,
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
@@ -152,7 +154,11 @@ impl ReplicatedCache {
     }
 
     /// Proposes a command or forwards it to the leader, without a retry.
-    pub(crate) async fn write_once(&self, command: &Encoded, deadline: Instant) -> Result<Applied> {
+    pub(crate) async fn write_once(
+        &self,
+        command: &Encoded,
+        deadline: WriteDeadline,
+    ) -> Result<Applied> {
         self.check_quorum()?;
         if self.node.is_leader() {
             return self.node.propose(command.bytes.clone(), &command.cost, deadline).await;
@@ -162,7 +168,7 @@ impl ReplicatedCache {
     }
 
     /// Sends a command to the leader, and returns its outcome.
-    async fn forward(&self, command: &Encoded, deadline: Instant) -> Result<Applied> {
+    async fn forward(&self, command: &Encoded, deadline: WriteDeadline) -> Result<Applied> {
         if self.node.leader().is_none() {
             return Err(Error::NotLeader { leader: None });
         }
@@ -187,7 +193,7 @@ impl ReplicatedCache {
         &self,
         command: &Encoded,
         write: &mut OwnWrite,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<Applied> {
         let never = || Err(Error::NotLeader { leader: None });
         let outcome_in_log = tokio::select! {
@@ -199,7 +205,7 @@ impl ReplicatedCache {
                 }
                 // The leader has applied the write, and leaves the outcome to this node's log.
                 Err(Error::OutcomeUnknown(why)) if is_outcome_in_log(&why) => {
-                    let in_log = timeout_at(deadline, write.outcome_in_log()).boxed().await;
+                    let in_log = timeout_at(deadline.end, write.outcome_in_log()).boxed().await;
                     in_log.ok().flatten().ok_or(Error::OutcomeUnknown(why))?
                 }
                 Err(lost @ Error::OutcomeUnknown(_)) => {
@@ -222,7 +228,11 @@ impl ReplicatedCache {
     }
 
     /// Has the leader run a transaction, which may be this node.
-    async fn run_once(&self, transaction: &NumberedTxn, deadline: Instant) -> Result<TxnResult> {
+    async fn run_once(
+        &self,
+        transaction: &NumberedTxn,
+        deadline: WriteDeadline,
+    ) -> Result<TxnResult> {
         self.check_quorum()?;
         if self.node.is_leader() {
             let runner = self.node.peers().runner();
@@ -248,7 +258,7 @@ impl ReplicatedCache {
         &self,
         transaction: &NumberedTxn,
         write: &mut OwnWrite,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<TxnResult> {
         let mut answer = pin!(self.run_once(transaction, deadline));
         let (outcome_in_log, is_lost) = tokio::select! {
@@ -282,17 +292,18 @@ impl ReplicatedCache {
     async fn outcome_in_log(
         &self,
         write: &mut OwnWrite,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Option<WriteOutcome> {
         loop {
-            let next = deadline.min(Instant::now() + LOST_ANSWER);
+            let next = deadline.end.min(Instant::now() + LOST_ANSWER);
             match timeout_at(next, write.outcome_in_log()).await {
                 Ok(outcome_in_log) => return outcome_in_log,
-                // Only the connection broke. If the leader had the write, it would be applied by
-                // now.
-                Err(_) if next == deadline || self.node.is_led_in(write.number().term) => {
-                    return None;
-                }
+                Err(_) if next == deadline.end => return None,
+                // A slow disk may be the reason, and a job is worth the wait.
+                Err(_) if deadline.outlasts_request() => {}
+                // Only the connection broke. If the leader had the write, it would probably be
+                // applied by now.
+                Err(_) if self.node.is_led_in(write.number().term) => return None,
                 Err(_) => {}
             }
         }
@@ -472,6 +483,13 @@ impl ReplicatedCache {
     }
 }
 
+/// The deadline of a write, unless the earlier steps of its request have left too little time.
+fn deadline_to_commit(ctx: Ctx) -> Result<WriteDeadline> {
+    let why = "too little time was left to commit the write; try again";
+    let late = || Error::DeadlineExceeded(why.into());
+    ctx.has_time_to_commit().then(|| ctx.write_deadline()).ok_or_else(late)
+}
+
 /// The error of a write from another shard that needs a new number.
 pub(crate) fn term_is_over() -> Error {
     Error::Unavailable("the leader has changed; nothing was applied; try again".into())
@@ -515,15 +533,15 @@ impl Cache for ReplicatedCache {
         self.validate(&command, ctx)?;
         let cost = self.node.cost_of(&command);
         self.check(&command, &cost)?;
-        let deadline = Instant::now() + ctx.timeout;
+        let deadline = deadline_to_commit(ctx)?;
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
         let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
-            true => Some(self.turn_to_send(count, &cost, deadline).boxed().await?),
+            true => Some(self.turn_to_send(count, &cost, deadline.begin_by).boxed().await?),
             false => None,
         };
         let _guard = match self.has_level(METERED_LEVEL) {
             true => None,
-            false => self.guard_release_0_5(&command, deadline).boxed().await?,
+            false => self.guard_release_0_5(&command, deadline.due).boxed().await?,
         };
         command = stage(self, command, ctx).await?;
         // Estimate the bytes of the answer. A transaction may read many keys, most of them small,
@@ -557,7 +575,7 @@ impl Cache for ReplicatedCache {
             match written {
                 // These errors mean that the write had no effect.
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
-                    self.pause(deadline, error).boxed().await?;
+                    self.pause(deadline.begin_by, error).boxed().await?;
                 }
                 other => return other,
             }
@@ -576,7 +594,7 @@ impl Cache for ReplicatedCache {
         if !self.has_level(LoggedAnswer::LEVEL) {
             return Err(Error::Unimplemented("the cluster is being upgraded".into()));
         }
-        let deadline = Instant::now() + ctx.timeout;
+        let deadline = deadline_to_commit(ctx)?;
         loop {
             let mut own = match caller {
                 Some(number) => self.node.begin_write_as(number).ok_or_else(term_is_over)?,
@@ -590,7 +608,7 @@ impl Cache for ReplicatedCache {
             match self.run_numbered(&transaction, &mut own, deadline).await {
                 // These errors mean that the transaction had no effect.
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
-                    self.pause(deadline, error).boxed().await?;
+                    self.pause(deadline.begin_by, error).boxed().await?;
                 }
                 other => return other,
             }
@@ -599,10 +617,10 @@ impl Cache for ReplicatedCache {
 
     async fn commit_batch(&self, mut round: Command, term: u64, ctx: Ctx) -> Result<Applied> {
         self.validate(&round, ctx)?;
-        let deadline = Instant::now() + ctx.timeout;
+        let deadline = deadline_to_commit(ctx)?;
         let _guard = match self.has_level(METERED_LEVEL) {
             true => None,
-            false => self.guard_release_0_5(&round, deadline).boxed().await?,
+            false => self.guard_release_0_5(&round, deadline.due).boxed().await?,
         };
         round = stage(self, round, ctx).await?;
         let own = self.node.begin_write();

@@ -226,11 +226,22 @@ impl Link {
     /// Sends a call, and returns its answer. The call is only sent if `from`, this node's router,
     /// accepts the remote node's cluster. The call's number gets that node's term, or is dropped if
     /// the node has named none.
-    pub(super) async fn call(
+    pub(super) fn call(
+        &self,
+        from: &Router,
+        call: Call,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Bytes, Failed>> {
+        self.call_until(from, call, deadline, deadline)
+    }
+
+    /// The same, but a call that was sent waits for its reply until `end`.
+    pub(super) async fn call_until(
         &self,
         from: &Router,
         mut call: Call,
         deadline: Instant,
+        end: Instant,
     ) -> Result<Bytes, Failed> {
         let late = || format!("{} is unreachable", self.address);
         let open = match self.present() {
@@ -278,7 +289,7 @@ impl Link {
         let _awaited = CallGuard(&open, call.id);
         let (shard, acknowledges) = (call.shard, acknowledges_write(call.request.as_ref()));
         drop(call);
-        let answer = match timeout_at(deadline, reply).await {
+        let answer = match timeout_at(end, reply).await {
             Ok(Ok(Reply { failure: Some(failure), .. })) if wire::is_misdirected(&failure) => {
                 Err(Failed::Misdirected(failure.text))
             }
@@ -303,7 +314,7 @@ impl Link {
         })?;
         // An acknowledged write is a contact, which a recovered cluster must not miss.
         if let Some(&cluster) = open.cluster.get().filter(|_| acknowledges(&answer)) {
-            from.note_write(shard, cluster, sent_at, deadline).await.map_err(Failed::Refused)?;
+            from.note_write(shard, cluster, sent_at, end).await.map_err(Failed::Refused)?;
         }
         Ok(answer)
     }

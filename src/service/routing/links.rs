@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     admission::ResponseBudget,
+    context::WriteDeadline,
     error::{Error, Result},
     net::{Connector, DialTls, Resolver},
     observe::step,
@@ -234,15 +235,16 @@ impl Router {
                 || !matches!(request, Request::RunOnLeader(_) | Request::RunChecked(_)),
             "a transaction may be sent again although it had an effect"
         );
-        let deadline = Instant::now() + ctx.timeout;
+        let pops = ctx.pops && repeat == Repeat::Never;
+        let WriteDeadline { due: deadline, end, .. } = Ctx { pops, ..ctx }.write_deadline();
         let (mut link, _) = self.best_link(shard)?;
         let step = step("another shard");
         step.set_number("larder.shard", shard);
         loop {
             let traceparent = step.parents().traceparent();
             let number = (repeat == Repeat::Never).then(|| self.links.numbers.next());
-            let call = Call { traceparent, number, ..self.addressed(shard, request.clone()) };
-            let why = match link.call(self, call, deadline).await {
+            let call = Call { traceparent, number, pops, ..self.addressed(shard, request.clone()) };
+            let why = match link.call_until(self, call, deadline, end).await {
                 Ok(answer) => {
                     *link.failed_at.lock() = None;
                     return Ok((answer, link));
@@ -253,7 +255,7 @@ impl Router {
                 }
                 Err(Failed::Undecided(unknown, question)) => {
                     link.fail();
-                    match Box::pin(self.recover(shard, request, *question, deadline)).await {
+                    match Box::pin(self.recover(shard, request, *question, pops, end)).await {
                         Recovered::Answer(answer) => return Ok((answer, link)),
                         Recovered::Never => "its leader has changed".into(),
                         Recovered::Unknown => return Err(unknown),

@@ -112,8 +112,9 @@ impl Router {
                 Verdict::Unknown => return Err(unknown()),
                 Verdict::Pending(from) => from,
             };
-            // If the leader had the write, it would be applied by now.
-            let stays_open = begun.elapsed() >= LOST_ANSWER && node.is_led_in(write.term);
+            // If the leader had the write, it would probably be applied by now.
+            let stays_open =
+                !ctx.pops && begun.elapsed() >= LOST_ANSWER && node.is_led_in(write.term);
             if stays_open || ctx.remaining(begun).timeout <= POLL {
                 return Err(unknown());
             }
@@ -127,11 +128,12 @@ impl Router {
         shard: u32,
         request: &Request,
         question: AskOutcome,
+        pops: bool,
         deadline: Instant,
     ) -> Recovered {
         let ask = async |link: Arc<Link>| {
             let call = self.addressed(shard, Request::Outcome(question.clone()));
-            link.call(self, call, deadline).await
+            link.call(self, pb::Call { pops, ..call }, deadline).await
         };
         let mut is_answered = planted::has(Bug::UnaskedSurvivor);
         while !is_answered && Instant::now() + POLL < deadline {

@@ -51,6 +51,7 @@ use tokio::{
 use super::{batch_queues::WaitingTxn, overlap::Overlap, solo::assert_repeated};
 use crate::{
     admission::event_loop,
+    context::WriteDeadline,
     error::{Error, Rejection, Result},
     observe::Parents,
     planted::{self, Bug},
@@ -243,12 +244,13 @@ impl Frontend {
         self: &Arc<Self>,
         keyspace: &KeyspaceName,
         txns: Vec<QueuedTxn>,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Vec<Result<TxnResult>> {
         let (replies, answers): (Vec<_>, Vec<_>) = txns.iter().map(|_| oneshot::channel()).unzip();
         let soonest = Instant::now() + MIN_WAIT;
-        let begin_by = deadline.checked_sub(REFUSAL_MARGIN).map_or(soonest, |at| at.max(soonest));
-        let begin_by = begin_by.min(deadline);
+        let begin_by =
+            deadline.due.checked_sub(REFUSAL_MARGIN).map_or(soonest, |at| at.max(soonest));
+        let begin_by = begin_by.min(deadline.begin_by);
         let waiting = txns.into_iter().zip(replies).map(|(txn, reply)| WaitingTxn {
             step: txn.parents.step("transaction"),
             txn,
@@ -267,7 +269,7 @@ impl Frontend {
             if answered.is_err() {
                 // The present batch may wait for a quorum, so that no next one begins.
                 self.batch_queues.expire(keyspace);
-                answered = timeout_at(deadline, answer).await;
+                answered = timeout_at(deadline.end, answer).await;
             }
             match answered {
                 Ok(Ok(result)) => result,
@@ -364,8 +366,9 @@ impl Frontend {
         let now = Instant::now();
         // Nothing begins for a client that has gone.
         txns.retain(|one| !one.reply.is_closed());
-        let last = txns.iter().map(|one| one.deadline).max().unwrap_or(now);
-        let ctx = Ctx::within(last.saturating_duration_since(now));
+        let last = txns.iter().map(|one| one.deadline.due).max().unwrap_or(now);
+        let pops = txns.iter().any(|one| one.deadline.outlasts_request());
+        let ctx = Ctx { pops, ..Ctx::within(last.saturating_duration_since(now)) };
         let (tail_term, needs_quorum) =
             (term.filter(|_| turn.is_some()), txns.iter().any(|one| one.needs_quorum));
         let (id, view, proof) = match self.copy(keyspace, tail_term, needs_quorum, ctx).await {
@@ -563,7 +566,7 @@ mod tests {
     }
 
     async fn run(node: &Node, txns: Vec<QueuedTxn>) -> Vec<Result<TxnResult>> {
-        let deadline = Instant::now() + FOREVER;
+        let deadline = WriteDeadline::at(Instant::now() + FOREVER);
         Arc::new(node.frontend()).run_batched(&KeyspaceName::default(), txns, deadline).await
     }
 
@@ -651,7 +654,8 @@ mod tests {
     async fn a_transaction_that_panics_does_not_stop_later_ones() {
         let frontend = Arc::new(Node::open().frontend());
         let run = async |run: RunTxn| {
-            let (keyspace, deadline) = (KeyspaceName::default(), Instant::now() + FOREVER);
+            let (keyspace, deadline) =
+                (KeyspaceName::default(), WriteDeadline::at(Instant::now() + FOREVER));
             frontend.run_batched(&keyspace, vec![txn(0, 1, run)], deadline).await.remove(0)
         };
         let failed = run(Box::new(|_, _| panic!("a broken invariant"))).await;
@@ -694,11 +698,13 @@ mod tests {
         let (frontend, keyspace) = (Arc::new(Node::open().frontend()), KeyspaceName::default());
         // As if a batch waited for a quorum.
         frontend.batch_queues.join(&keyspace, std::iter::empty());
-        let (deadline, waits) =
-            (Instant::now() + FOREVER, Box::new(|_: &mut OptimisticTxn, _| panic!()));
+        let (deadline, waits) = (
+            WriteDeadline::at(Instant::now() + FOREVER),
+            Box::new(|_: &mut OptimisticTxn, _| panic!()),
+        );
         let refused = frontend.run_batched(&keyspace, vec![txn(0, 1, waits)], deadline).await;
         assert!(matches!(refused[..], [Err(Error::ResourceExhausted(_))]), "{refused:?}");
-        assert!(Instant::now() < deadline);
+        assert!(Instant::now() < deadline.due);
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@ use tokio::{
 
 use super::batch::QueuedTxn;
 use crate::{
+    context::WriteDeadline,
     error::{Error, Result},
     observe,
     service::{TxnResult, request::KeyspaceName},
@@ -42,8 +43,7 @@ pub(super) struct WaitingTxn {
     pub(super) txn: QueuedTxn,
     /// The transaction is refused if it is still queued at this time.
     pub(super) begin_by: Instant,
-    /// When its caller gives up.
-    pub(super) deadline: Instant,
+    pub(super) deadline: WriteDeadline,
     pub(super) reply: oneshot::Sender<Result<TxnResult>>,
     /// Whether it needs a batch of its own, because its shared batch was rejected.
     pub(super) goes_alone: bool,

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
@@ -111,9 +111,9 @@ impl Frontend {
             true => self.retry_queues.join(&key, &read_set),
             false => Default::default(),
         };
-        let head = timeout(ctx.remaining(begun).timeout, queue.head.lock());
+        let head = timeout_at(ctx.remaining(begun).write_deadline().begin_by, queue.head.lock());
         let _head = head.await.map_err(|_| contended())?;
-        while !ctx.remaining(begun).timeout.is_zero() {
+        while ctx.remaining(begun).has_time_to_commit() {
             let ctx = ctx.remaining(begun);
             let retried = self.run_once(attempt(true), &transaction, forwarded, work, ctx);
             if let CommitResult::Committed(revision, done) = retried.await? {
@@ -242,7 +242,9 @@ impl Frontend {
             txn.map(|txn| crate::admission::budget::keep().map(|()| txn))
         });
         let Some(txn) = txn.transpose()? else { return Ok(CommitResult::Committed(0, done)) };
-        if ctx.remaining(begun).timeout.is_zero() {
+        if ctx.remaining(begun).timeout.is_zero()
+            || is_head && !ctx.remaining(begun).has_time_to_commit()
+        {
             // A retry has lost its time to conflicts. A first attempt has taken too long itself.
             let conflict = is_head.then_some(CommitResult::Conflict(txn.compares));
             return conflict.ok_or_else(|| too_long(ctx.timeout));

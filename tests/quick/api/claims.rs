@@ -317,3 +317,15 @@ async fn waiting_calls_leave_room_for_the_call_that_ends_their_wait() {
     cache.set(pb::SetRequest { key: "key".into(), condition, ..Default::default() }).await.unwrap();
     assert!(calls.all(async |answer| answer.unwrap().get_ref().found).await);
 }
+
+#[tokio::test]
+async fn a_wait_beyond_the_deadline_ends_with_a_place_in_the_queue() {
+    let node = Node::start().await;
+    let holder = pb::LockRequest { ttl_ms: 600_000, ..lock(0, 0) };
+    assert!(locks(&node).lock(holder).await.unwrap().into_inner().held);
+    let mut request = tonic::Request::new(pb::LockRequest { ttl_ms: 600_000, ..lock(60_000, 0) });
+    request.set_timeout(Duration::from_secs(4));
+    let place = locks(&node).lock(request).await.unwrap().into_inner();
+    assert!(!place.held && place.token > 0, "{place:?}");
+    node.stop().await;
+}

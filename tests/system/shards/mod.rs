@@ -46,6 +46,7 @@ mod rescue;
 pub mod resp;
 mod rig;
 mod sessions;
+mod slow_pops;
 mod spread_changes;
 mod spread_cluster;
 mod spread_control;

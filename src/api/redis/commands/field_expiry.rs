@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::{
     api::redis::{
         planning::{
-            command::{Command, Keys, Run},
+            command::{Command, Flag, Keys, Run},
             plan::Plan,
         },
         protocol::{
@@ -107,7 +107,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         Keys::Write,
         Run::Data(hgetdel),
         "Returns hash fields and deletes them",
-    ),
+    )
+    .with(&[Flag::Pops]),
 ];
 
 const HASH: ValueType = ValueType::Hash;

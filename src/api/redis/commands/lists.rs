@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::{
     api::redis::{
         planning::{
-            command::{Command, Keys, Run},
+            command::{Command, Flag, Keys, Run},
             plan::Plan,
             wait::{Wait, timeout},
         },
@@ -51,8 +51,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         Run::Data(rpushx),
         "Pushes to the tail of a list that exists",
     ),
-    Command::new("lpop", -2, Keys::Write, Run::Data(lpop), "Pops elements from the head of a list"),
-    Command::new("rpop", -2, Keys::Write, Run::Data(rpop), "Pops elements from the tail of a list"),
+    Command::new("lpop", -2, Keys::Write, Run::Data(lpop), "Pops elements from the head of a list")
+        .with(&[Flag::Pops]),
+    Command::new("rpop", -2, Keys::Write, Run::Data(rpop), "Pops elements from the tail of a list")
+        .with(&[Flag::Pops]),
     Command::new("llen", 2, Keys::Read, Run::Data(llen), "Returns the length of a list"),
     Command::new(
         "lindex",
@@ -73,38 +75,46 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
     Command::new("lrem", 4, Keys::Write, Run::Data(lrem), "Removes list elements by value"),
     Command::new("ltrim", 4, Keys::Write, Run::Data(ltrim), "Trims a list to a range"),
-    Command::new("lmove", 5, Keys::WriteTwo, Run::Data(lmove), "Moves an element to another list"),
+    Command::new("lmove", 5, Keys::WriteTwo, Run::Data(lmove), "Moves an element to another list")
+        .with(&[Flag::Pops]),
     Command::new(
         "rpoplpush",
         3,
         Keys::WriteTwo,
         Run::Data(rpoplpush),
         "Moves the last element to another list",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "lmpop",
         -4,
         Keys::Counted { at: 1, writes: true },
         Run::Waiting(lmpop),
         "Pops elements from the first non-empty list",
-    ),
-    Command::new("blpop", -3, Keys::WriteButLast, Run::Waiting(blpop), "Blocking form of LPOP"),
-    Command::new("brpop", -3, Keys::WriteButLast, Run::Waiting(brpop), "Blocking form of RPOP"),
-    Command::new("blmove", 6, Keys::WriteTwo, Run::Waiting(blmove), "Blocking form of LMOVE"),
+    )
+    .with(&[Flag::Pops]),
+    Command::new("blpop", -3, Keys::WriteButLast, Run::Waiting(blpop), "Blocking form of LPOP")
+        .with(&[Flag::Pops]),
+    Command::new("brpop", -3, Keys::WriteButLast, Run::Waiting(brpop), "Blocking form of RPOP")
+        .with(&[Flag::Pops]),
+    Command::new("blmove", 6, Keys::WriteTwo, Run::Waiting(blmove), "Blocking form of LMOVE")
+        .with(&[Flag::Pops]),
     Command::new(
         "brpoplpush",
         4,
         Keys::WriteTwo,
         Run::Waiting(brpoplpush),
         "Blocking form of RPOPLPUSH",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "blmpop",
         -5,
         Keys::Counted { at: 2, writes: true },
         Run::Waiting(blmpop),
         "Blocking form of LMPOP",
-    ),
+    )
+    .with(&[Flag::Pops]),
 ];
 
 fn push(arguments: &Arguments, end: End, creates: bool) -> Result<Plan, Reply> {

@@ -6,7 +6,7 @@ use crate::{
     admission::Collection,
     api::redis::{
         planning::{
-            command::{Command, Keys, Run},
+            command::{Command, Flag, Keys, Run},
             elements::{count_common, scan},
             plan::Plan,
         },
@@ -49,7 +49,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         Run::Data(srandmember),
         "Returns random members of a set",
     ),
-    Command::new("spop", -2, Keys::Write, Run::Data(spop), "Pops random members from a set"),
+    Command::new("spop", -2, Keys::Write, Run::Data(spop), "Pops random members from a set")
+        .with(&[Flag::Pops]),
     Command::new("smove", 4, Keys::WriteTwo, Run::Data(smove), "Moves a member to another set"),
     Command::new("sscan", -3, Keys::Read, Run::Data(sscan), "Iterates over the members of a set"),
     Command::new(

@@ -6,7 +6,7 @@ use super::{sorted_set_ranges as ranges, sorted_set_unions as unions};
 use crate::{
     api::redis::{
         planning::{
-            command::{Command, Keys, Run},
+            command::{Command, Flag, Keys, Run},
             elements::scan,
             plan::Plan,
             wait::{Wait, timeout},
@@ -134,14 +134,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         Keys::Write,
         Run::Data(zpopmin),
         "Pops the members with the lowest scores",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "zpopmax",
         -2,
         Keys::Write,
         Run::Data(zpopmax),
         "Pops the members with the highest scores",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "zrandmember",
         -2,
@@ -211,28 +213,32 @@ pub(crate) const COMMANDS: &[Command] = &[
         Keys::Counted { at: 1, writes: true },
         Run::Waiting(zmpop),
         "Pops members from the first non-empty sorted set",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "bzpopmin",
         -3,
         Keys::WriteButLast,
         Run::Waiting(bzpopmin),
         "Blocking form of ZPOPMIN",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "bzpopmax",
         -3,
         Keys::WriteButLast,
         Run::Waiting(bzpopmax),
         "Blocking form of ZPOPMAX",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "bzmpop",
         -5,
         Keys::Counted { at: 2, writes: true },
         Run::Waiting(bzmpop),
         "Blocking form of ZMPOP",
-    ),
+    )
+    .with(&[Flag::Pops]),
 ];
 
 fn zadd(arguments: &Arguments) -> Result<Plan, Reply> {

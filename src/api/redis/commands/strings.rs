@@ -8,7 +8,7 @@ use super::expiry::{Expiry, Unit};
 use crate::{
     api::redis::{
         planning::{
-            command::{Command, Keys, Run},
+            command::{Command, Flag, Keys, Run},
             plan::Plan,
         },
         protocol::{
@@ -64,7 +64,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         Keys::Write,
         Run::Data(getdel),
         "Returns a string and deletes its key",
-    ),
+    )
+    .with(&[Flag::Pops]),
     Command::new(
         "getex",
         -2,

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::api::redis::{
     node::script_cache::split_keys,
-    planning::command::{Command, Keys, Run, after_streams},
+    planning::command::{Command, Flag, Keys, Run, after_streams},
     protocol::{arguments::Arguments, reply::Reply},
     values::elements::counted_keys,
 };
@@ -130,4 +130,22 @@ pub(crate) fn read_keys(arguments: &Arguments) -> Vec<Bytes> {
 /// Whether a command may change data.
 pub(crate) fn may_write(arguments: &Arguments) -> bool {
     find(&arguments[0]).is_some_and(Command::may_write)
+}
+
+/// Whether a command has [`Flag::Pops`].
+pub(crate) fn pops(arguments: &Arguments) -> bool {
+    find(&arguments[0]).is_some_and(|command| command.has(Flag::Pops))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_that_is_named_like_a_pop_waits_for_its_outcome() {
+        for command in BY_NAME.values() {
+            let is_pop = ["pop", "lmove", "getdel"].iter().any(|word| command.name.contains(word));
+            assert_eq!(command.has(Flag::Pops), is_pop, "{}", command.name);
+        }
+    }
 }

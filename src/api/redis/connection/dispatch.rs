@@ -27,13 +27,14 @@ use crate::{
         },
         node::pacing,
         planning::{
-            command::{Command, Run},
+            command::{Command, Flag, Run},
             plan::Plan,
             topics,
             wait::Wait,
         },
         protocol::{arguments::Arguments, reply::Reply, request::copied},
         scripting::lua,
+        session::queue::Queue,
         values::operations::Operations,
     },
     observe::{RedisRoute, SlowRequest},
@@ -51,7 +52,9 @@ impl Handler<'_> {
     pub(super) async fn run(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
         self.node.metrics.redis.commands.inc();
         let admitted = self.client.admit(&arguments);
+        self.client.pops &= !self.pipeline.is_empty() || !self.for_leader.is_empty();
         if let Ok(command) = admitted {
+            self.client.pops |= command.has(Flag::Pops);
             monitor::show(&self.client, command, &arguments);
             if self.node.metrics.key_samples.is_active() {
                 self.sample(command, &arguments);
@@ -171,6 +174,9 @@ impl Handler<'_> {
             Run::Exec => {
                 let queue = self.client.transactions.queue.iter();
                 queue.for_each(|queue| count_queued(&self.node.command_stats, queue));
+                let mut queued = self.client.transactions.queue.iter().flat_map(Queue::all);
+                self.client.pops |= queued.any(|words| table::pops(&words));
+                drop(queued);
                 let prepared = Prepared::of(&mut self.client).await;
                 writes = self.client.transactions.writes();
                 if exec::needs_earlier_replies(&self.client.transactions) {

@@ -39,6 +39,9 @@ pub(crate) struct Command {
 pub(crate) enum Flag {
     /// It may change data, although its row names no key that it writes.
     Writes,
+    /// Its reply has what it has removed, so it [waits longer](crate::service::Ctx::pops) for its
+    /// outcome.
+    Pops,
     /// A client may run it before it authenticates, and during `CLIENT PAUSE`.
     BeforeLogin,
     /// It manages clients. A pause does not stop it, and it leaves the choice of CLIENT CACHING to

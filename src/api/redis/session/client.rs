@@ -93,6 +93,8 @@ pub(crate) struct Client {
     /// In a proxy session: set if the client's node has numbered the command, to recover a lost
     /// reply.
     pub(crate) remote_caller: Option<Box<RemoteCaller>>,
+    /// Whether a pop is among the commands that have no reply yet: see [`Ctx::pops`].
+    pub(crate) pops: bool,
     /// How long a command may take.
     timeout: std::time::Duration,
     is_leaving: bool,
@@ -169,6 +171,7 @@ impl Client {
             written_keys: None,
             script_calls: None,
             remote_caller: None,
+            pops: false,
             timeout: TIMEOUT,
             is_leaving: false,
             reservation: Reservation::default(),
@@ -182,11 +185,12 @@ impl Client {
         node: Arc<Node>,
         connection: Arc<Connection>,
         login: Login,
-        timeout: std::time::Duration,
+        Ctx { timeout, pops, .. }: Ctx,
     ) -> Self {
         let (peer, term) = (node.clients.unlisted(&connection), Arc::new(node.access.term(login)));
         Self {
             login: Some((login, term)),
+            pops,
             timeout,
             ..Self::new(node, connection, peer, Port::Usual)
         }
@@ -202,6 +206,7 @@ impl Client {
             login: self.login.clone(),
             database: self.database,
             keyspace: self.keyspace.clone(),
+            pops: self.pops,
             timeout: Ctx::DEFAULT_TIMEOUT,
             ..Self::new(node, connection, unlisted, Port::Usual)
         }
@@ -240,7 +245,7 @@ impl Client {
 
     pub(crate) fn ctx(&self) -> Ctx {
         let from = Some(self.connection.address());
-        Ctx { role: self.role(), from, ..Ctx::within(self.timeout) }
+        Ctx { role: self.role(), from, pops: self.pops, ..Ctx::within(self.timeout) }
     }
 
     pub(crate) fn is_stranger(&self) -> bool {
@@ -477,6 +482,7 @@ impl Client {
             written_keys: _,
             script_calls: _,
             remote_caller: _,
+            pops: _,
             timeout: _,
             is_leaving: _,
             reservation: _,

@@ -161,7 +161,7 @@ impl Writer {
 
     /// Returns false if the write must be repeated because disks are full, or no leader took it.
     async fn try_put_back(&self, operation: &Operation) -> bool {
-        let ctx = Ctx { puts_back: true, ..Ctx::default() };
+        let ctx = Ctx { puts_back: true, pops: true, ..Ctx::default() };
         if let Err(error) = self.write(operation.clone(), &Guards::default(), ctx).await {
             if is_disk_full(&error)
                 || matches!(

@@ -54,7 +54,7 @@ pub(crate) async fn run(
         ..
     } = command;
     let login = node.access.login_as(&role)?;
-    let mut client = Client::proxy_session(node, connection, login, ctx.timeout);
+    let mut client = Client::proxy_session(node, connection, login, ctx);
     client.select(database, keyspace_of(database)?);
     client.default_consistency = consistency_of(freshness);
     if freshness.is_some() {

@@ -30,6 +30,7 @@ use crate::{
         scripting::stored_libraries::{self, LibraryVersion},
         session::caller::{Caller, ReadModifyWrite, ScriptCalls},
     },
+    context::WriteDeadline,
     error::{Error, Result},
     observe::{Parents, RedisRoute},
     planted::{self, Bug},
@@ -61,7 +62,7 @@ enum Refusal {
 pub(crate) async fn run(
     node: Arc<Node>,
     messages: Vec<NumberedTxn>,
-    deadline: Instant,
+    deadline: WriteDeadline,
 ) -> Vec<Result<TxnResult>> {
     let count = messages.len();
     // For each keyspace: the indexes of its messages, and their transactions. Nearly always there
@@ -70,7 +71,7 @@ pub(crate) async fn run(
     // The library versions that were last found current, and the messages that depend on some.
     let (mut libraries, mut callers) = (Vec::new(), Vec::new());
     let are_current = async |libraries: &[LibraryVersion], consistency| {
-        let ctx = Ctx::within(deadline.saturating_duration_since(Instant::now()));
+        let ctx = Ctx::within(deadline.due.saturating_duration_since(Instant::now()));
         Box::pin(stored_libraries::are_current(&node, libraries, consistency, ctx)).await
     };
     for (index, NumberedTxn { number, commands, parents }) in messages.into_iter().enumerate() {
@@ -136,7 +137,7 @@ pub(super) async fn run_here(
         return Ok(TxnResult::FALLBACK);
     }
     node.metrics.redis.routed(RedisRoute::LocalBatch, message.commands.len());
-    let (keyspace, deadline) = (message.keyspace.clone(), Instant::now() + ctx.timeout);
+    let (keyspace, deadline) = (message.keyspace.clone(), ctx.write_deadline());
     let txn = queued(node, message, ctx.role, None, Parents::current());
     match node.frontend.run_batched(&keyspace, vec![txn], deadline).await.pop() {
         // The batch also had transactions for this node as the leader. Nothing was applied.
