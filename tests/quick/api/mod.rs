@@ -21,6 +21,7 @@ mod redis;
 mod redis_account;
 mod redis_clients;
 mod redis_cluster;
+mod redis_departures;
 mod redis_long;
 mod redis_members;
 mod redis_pipelines;

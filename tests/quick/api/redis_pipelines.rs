@@ -89,40 +89,6 @@ async fn a_client_that_leaves_too_much_unread_gets_errors_and_goes_on() {
 }
 
 #[tokio::test]
-async fn commands_of_a_client_that_has_gone_are_dropped() {
-    let script = "redis.call('SET', KEYS[1], 1)";
-    for commands in [
-        &[&["SET", "a", "1"][..], &["GET", "a"], &["SET", "marker", "old"], &["GET", "a"]][..],
-        // PING ends a batch.
-        &[&["APPEND", "a", "1"], &["PING"], &["APPEND", "marker", "old"]],
-        &[&["EVAL", script, "1", "a"], &["PING"], &["EVAL", script, "1", "marker"]],
-        &[&["APPEND", "a", "1"], &["MULTI"], &["APPEND", "marker", "old"], &["EXEC"]],
-        &[&["APPEND", "a", "1"], &["PING"], &["LMPOP", "1", "marker", "LEFT"]],
-    ] {
-        let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
-        let mut stream = connect(&server).await;
-        stream.write_all(command(&["PING"]).as_bytes()).await.unwrap();
-        // A reply that was not read when the client leaves makes it reset the connection.
-        stream.get_ref().readable().await.unwrap();
-        let commands: String = commands.iter().map(|words| command(words)).collect();
-        stream.write_all(commands.as_bytes()).await.unwrap();
-        server.cache.entered.subscribe().wait_for(|entered| *entered == 1).await.unwrap();
-        drop(stream);
-        server.cache.gate.close();
-        let connected = "larder_redis_connections_open 0";
-        let gone = async {
-            while !server.metrics.encode().contains(connected) {
-                tokio::task::yield_now().await;
-            }
-        };
-        timeout(PATIENCE, gone).await.expect("the connection ends");
-        let calls = calls(&server);
-        assert!(!calls.iter().any(|call| call.contains("marker")), "{calls:?}");
-        server.stop().await;
-    }
-}
-
-#[tokio::test]
 async fn each_reply_leaves_before_the_next_command_is_done() {
     let script = "return redis.call('INCR', KEYS[1])";
     for next in [

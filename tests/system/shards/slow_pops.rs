@@ -81,3 +81,21 @@ async fn a_worker_gets_the_job_of_a_late_pop() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_job_of_a_late_pop_goes_back_if_its_worker_has_left() {
+    let shard = SlowShard::start().await;
+    for socket in shard.sockets().await {
+        for pop in POPS.into_iter().filter(|pop| !pop.0.starts_with("MULTI")) {
+            let (worker, job) = shard.pop_slowly(&socket, pop).await;
+            drop(worker);
+            shard.resume();
+            shard.all.shards[1].wait_ready().await;
+            let mut other = Redis::try_at(&socket, "1").await.unwrap();
+            // This write follows the pop in the log.
+            other.becomes("SET barrier 1", "OK").await;
+            other.becomes("LLEN queue", "1").await;
+            other.is("RPOP queue", &job).await;
+        }
+    }
+}

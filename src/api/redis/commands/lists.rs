@@ -52,9 +52,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Pushes to the tail of a list that exists",
     ),
     Command::new("lpop", -2, Keys::Write, Run::Data(lpop), "Pops elements from the head of a list")
-        .with(&[Flag::Pops]),
+        .with(&[Flag::Pops, Flag::GoesBack]),
     Command::new("rpop", -2, Keys::Write, Run::Data(rpop), "Pops elements from the tail of a list")
-        .with(&[Flag::Pops]),
+        .with(&[Flag::Pops, Flag::GoesBack]),
     Command::new("llen", 2, Keys::Read, Run::Data(llen), "Returns the length of a list"),
     Command::new(
         "lindex",
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         Run::Waiting(lmpop),
         "Pops elements from the first non-empty list",
     )
-    .with(&[Flag::Pops]),
+    .with(&[Flag::Pops, Flag::GoesBack]),
     Command::new("blpop", -3, Keys::WriteButLast, Run::Waiting(blpop), "Blocking form of LPOP")
         .with(&[Flag::Pops]),
     Command::new("brpop", -3, Keys::WriteButLast, Run::Waiting(brpop), "Blocking form of RPOP")

@@ -135,7 +135,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         Run::Data(zpopmin),
         "Pops the members with the lowest scores",
     )
-    .with(&[Flag::Pops]),
+    .with(&[Flag::Pops, Flag::GoesBack]),
     Command::new(
         "zpopmax",
         -2,
@@ -143,7 +143,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         Run::Data(zpopmax),
         "Pops the members with the highest scores",
     )
-    .with(&[Flag::Pops]),
+    .with(&[Flag::Pops, Flag::GoesBack]),
     Command::new(
         "zrandmember",
         -2,
@@ -214,7 +214,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         Run::Waiting(zmpop),
         "Pops members from the first non-empty sorted set",
     )
-    .with(&[Flag::Pops]),
+    .with(&[Flag::Pops, Flag::GoesBack]),
     Command::new(
         "bzpopmin",
         -3,

@@ -4,7 +4,7 @@
 //! keys (a *look*) whenever it is woken, and at least once a second. `execution::blocking` has the
 //! poll itself, and the order in which clients are served.
 
-use std::{sync::Arc, time::Duration};
+use std::{io::ErrorKind, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
@@ -88,7 +88,9 @@ impl Handler<'_> {
         self.answer(reply).await?;
         // Wait until the socket has taken the whole reply.
         let sent = self.wire.send_all_but(1).await;
-        sent.inspect_err(|_| self.wire.forget_replies())
+        // The client cannot take half a reply for a whole one.
+        sent.inspect_err(|_| self.wire.lose(ErrorKind::ConnectionAborted))?;
+        if self.wire.is_lost() { Err(End::Left) } else { Ok(()) }
     }
 
     /// Polls the keys until the command has a result, times out or is unblocked.

@@ -123,6 +123,16 @@ impl CommandTimer {
         self.stopped.unwrap_or_else(Instant::now)
     }
 
+    /// The duration of the work before the last reply.
+    pub(crate) fn took(&self) -> Duration {
+        self.took
+    }
+
+    /// The command that the next reply answers; `None` if that is the present one.
+    pub(crate) fn next_unanswered(&self) -> Option<&Read> {
+        self.unanswered.front()
+    }
+
     /// Notes the reply to the oldest command that has none.
     pub(crate) fn replied(&mut self, client: &Client, failed: bool) {
         self.stop();

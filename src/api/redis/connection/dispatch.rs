@@ -55,6 +55,7 @@ impl Handler<'_> {
         self.client.pops &= !self.pipeline.is_empty() || !self.for_leader.is_empty();
         if let Ok(command) = admitted {
             self.client.pops |= command.has(Flag::Pops);
+            self.present_pop = command.has(Flag::GoesBack).then(|| arguments[..].into());
             monitor::show(&self.client, command, &arguments);
             if self.node.metrics.key_samples.is_active() {
                 self.sample(command, &arguments);
@@ -126,6 +127,8 @@ impl Handler<'_> {
             self.time(Some(command), arguments);
             return Ok(());
         };
+        // Such a command keeps its elements in another way: see `wait_for`.
+        self.present_pop = None;
         // Copy the arguments: they share the read buffer, which a long wait must not keep alive.
         let (own, shown) = (copied(&arguments), SlowRequest::shorten(&arguments));
         drop(arguments);
@@ -146,6 +149,7 @@ impl Handler<'_> {
 
     /// Gives the timer the present command, once it has run or has joined others.
     fn time(&mut self, command: Option<&'static Command>, arguments: Vec<Bytes>) {
+        self.present_pop = None;
         let waits = !self.pipeline.is_empty() || !self.for_leader.is_empty();
         self.timer.add(&self.client, command.map(|command| (command, arguments)), waits);
     }
@@ -268,7 +272,7 @@ impl Handler<'_> {
     async fn write_subscription_replies(&mut self, replies: Vec<Reply>) -> Result<(), End> {
         for reply in replies {
             self.reply(reply);
-            self.send_if_backlogged().await?;
+            self.send_if_backlogged().await;
         }
         Ok(())
     }

@@ -48,6 +48,7 @@ impl Handler<'_> {
             }
             Plan::Publish(published) => {
                 self.settle_pipeline().await?;
+                self.may_begin()?;
                 self.timer.start();
                 let reply = Box::pin(self.client.publish(&published)).await;
                 self.reply(reply.unwrap_or_else(|error| error));
@@ -67,6 +68,7 @@ impl Handler<'_> {
         self.node.metrics.redis.routed(RedisRoute::Solo, 1);
         self.has_executed = true;
         self.wire.send().await?;
+        self.may_begin()?;
         self.timer.start();
         // Neighbouring reads that arrived together share a read index. A command between
         // them may have seen a later state than this node has.
@@ -140,6 +142,7 @@ impl Handler<'_> {
         self.client.peer.check()?;
         if self.has_executed {
             self.wire.send().await?;
+            self.may_begin()?;
         }
         self.has_executed = true;
         self.timer.start();
@@ -190,6 +193,13 @@ impl Handler<'_> {
         }
     }
 
+    /// Fails if the client has gone, and its next commands are stale or could lose a job.
+    pub(super) fn may_begin(&self) -> Result<(), End> {
+        self.wire.check_fresh()?;
+        let must_end = self.has_given_up || self.client.pops && self.wire.is_lost();
+        if must_end { Err(End::Left) } else { Ok(()) }
+    }
+
     /// Prepares for a command that runs alone, and may take long: the earlier ones are done, and
     /// their replies leave. That also tells whether the client is still there.
     pub(super) async fn begin(&mut self) -> Result<(), End> {
@@ -198,6 +208,7 @@ impl Handler<'_> {
         self.client.libraries = None;
         self.has_executed = true;
         self.wire.send().await?;
+        self.may_begin()?;
         self.timer.start();
         Ok(())
     }
@@ -236,6 +247,7 @@ impl Handler<'_> {
             };
             if self.has_executed && !is_in_command {
                 self.wire.send().await?;
+                self.may_begin()?;
             }
             self.has_executed = true;
             let begun = self.timer.start();

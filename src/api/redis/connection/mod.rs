@@ -1,8 +1,7 @@
 //! A connection: executes the commands of a client in order, and replies to them.
 //!
-//! Replies leave before the next commands begin. If one cannot be written, the client has gone, and
-//! what it sent is forgotten unless it was proposed. `ends` has all ways in which a connection
-//! ends, and what becomes of commands and replies then.
+//! Replies leave before the next commands begin. If one cannot be written, the client has gone.
+//! `ends` has all ways in which a connection ends, and what becomes of commands and replies then.
 //!
 //! # Flow
 //! 1. `wire` reads and writes the socket.
@@ -25,6 +24,7 @@ mod route;
 mod spares;
 mod steps;
 mod transaction_memory;
+mod unsent_pops;
 mod wire;
 
 use std::{convert::Infallible, future::pending, io, net::SocketAddr, sync::Arc};
@@ -79,6 +79,8 @@ pub(crate) async fn serve(
         pipeline: Pipeline::default(),
         for_leader: BatchQueue::default(),
         timer: CommandTimer::default(),
+        present_pop: None,
+        has_given_up: false,
         commands: 0,
         confirmed_read: None,
         has_executed: false,
@@ -147,6 +149,10 @@ struct Handler<'a> {
     /// Commands that wait for the leader's batch. Empty unless `pipeline` is empty.
     for_leader: BatchQueue,
     timer: CommandTimer,
+    /// The present command, if it is a pop that may go back.
+    present_pop: Option<Box<[Bytes]>>,
+    /// Whether the client has closed its side during a slow pop.
+    has_given_up: bool,
     /// Counts the commands.
     commands: u64,
     /// The number of the last read that had a read index, and [`Wire::arrivals`] before it began.
@@ -215,6 +221,7 @@ impl Handler<'_> {
                 self.invalidate();
             }
             self.wire.send().await?;
+            self.may_begin()?;
             if has_sent {
                 // Only now, because the node may not have read while it waited to send.
                 due = self.is_in_request().then(|| Instant::now() + ARRIVAL_TIMEOUT);

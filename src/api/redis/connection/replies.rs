@@ -3,6 +3,8 @@
 //! Unread replies count against the node's response budget. A large reply therefore needs a
 //! *permit*: the one that its request already holds, or else a new one, for which it waits.
 
+use std::{io::ErrorKind, time::Duration};
+
 use super::{
     Handler,
     ends::End,
@@ -11,10 +13,12 @@ use super::{
 use crate::{
     admission::{WorkBudget, offload},
     api::redis::{
+        execution::blocking::unsent::UnsentPop,
         node::{
             messages::inbox::{AwaitGuard, Inbox},
             pacing,
         },
+        planning::command::Flag,
         protocol::reply::Reply,
     },
     memory,
@@ -24,6 +28,10 @@ use crate::{
 /// With this much free memory, messages do not wait for the response budget. Other clients may hold
 /// that for longer than an inbox takes to overflow.
 const MESSAGE_MARGIN: u64 = 64 << 20;
+
+/// A client that has closed its side by the end of so long a pop has given up on it. If the pop is
+/// quicker, the client may be one that closes its side at once and still reads, as `nc` does.
+const GIVEN_UP: Duration = Duration::from_secs(1);
 
 impl Handler<'_> {
     /// Writes the replies to the commands of the pipeline that are done.
@@ -47,7 +55,7 @@ impl Handler<'_> {
             }
             self.wire.unwritten = copied.min(self.pipeline.bytes());
             self.answer(reply).await?;
-            self.send_if_backlogged().await?;
+            self.send_if_backlogged().await;
             if pacing::is_over(1 + weight / 1024) {
                 self.throttle().await;
             }
@@ -70,7 +78,8 @@ impl Handler<'_> {
     pub(super) async fn answer(&mut self, reply: Reply) -> Result<(), End> {
         let (bytes, permit) = (reply.value_bytes(), self.permit.take());
         if permit.is_none() {
-            self.wire.make_room(bytes).await?;
+            let room = self.wire.make_room(bytes).await;
+            self.defer_end(room);
         }
         offload(bytes, || self.reply(reply));
         self.wire.keep_permit(permit);
@@ -97,12 +106,25 @@ impl Handler<'_> {
             Reply::Encoded(line) if is_error => self.node.metrics.redis.error(&line[1..]),
             _ => {}
         }
+        let mut pop = None;
         // Messages also come while replies are off.
         if !matches!(reply, Reply::Push(_)) {
+            let takes_reply = self.client.takes_reply();
+            if self.client.pops && takes_reply {
+                pop = self.pop_of(&reply);
+            }
             self.timer.replied(&self.client, is_error);
-            if !self.client.takes_reply() {
+            self.has_given_up |=
+                self.client.pops && self.timer.took() >= GIVEN_UP && self.wire.has_gone();
+            if !takes_reply {
                 return;
             }
+        }
+        if pop.is_some() && self.has_given_up {
+            self.wire.lose(ErrorKind::TimedOut);
+        }
+        if self.wire.is_lost() {
+            return pop.into_iter().for_each(|pop| self.wire.keep_until_sent(pop));
         }
         // A client that does not read may get the same error many times. Repeats share their
         // memory.
@@ -111,16 +133,39 @@ impl Handler<'_> {
         } else {
             self.wire.output.write(self.client.version, reply);
         }
+        pop.into_iter().for_each(|pop| self.wire.keep_until_sent(pop));
+    }
+
+    /// The pop that this reply answers, if it answers one.
+    fn pop_of(&self, reply: &Reply) -> Option<UnsentPop> {
+        let words = match self.timer.next_unanswered() {
+            Some(read) => {
+                read.as_ref().filter(|read| read.0.has(Flag::GoesBack)).map(|read| &read.1[..])
+            }
+            None => self.present_pop.as_deref(),
+        };
+        UnsentPop::new(&self.client, words?, reply)
+    }
+
+    /// Lets the replies of finished commands go on, so that their pops go back. The connection
+    /// meets its end again before the next command begins.
+    fn defer_end(&mut self, result: Result<(), End>) {
+        match result {
+            Ok(()) => {}
+            Err(End::Lost(error)) => self.wire.lose(error.kind()),
+            Err(_) => self.wire.lose(ErrorKind::ConnectionAborted),
+        }
     }
 
     /// Sends the pending replies if they have reached `BACKLOG_BYTES`, or less while memory is
     /// short.
-    pub(super) async fn send_if_backlogged(&mut self) -> Result<(), End> {
-        match self.wire.output.len() {
+    pub(super) async fn send_if_backlogged(&mut self) {
+        let sent = match self.wire.output.len() {
             BACKLOG_BYTES.. => self.wire.send().await,
             IDLE_BYTES.. if memory::is_short() => self.wire.send_all_but(IDLE_BYTES).await,
             _ => Ok(()),
-        }
+        };
+        self.defer_end(sent);
     }
 
     /// Whether the output accepts Pub/Sub messages and invalidations. Otherwise they stay in their

@@ -18,7 +18,8 @@
 //!   ([`Wire::is_over`]).
 //! * Large requests count from their announcement on, and so does a large buffer for many small
 //!   ones. A client that neither sends nor gets anything has no buffers of more than a few KiB.
-//! * Once a reply cannot be written, the connection has ended, whatever was read ahead.
+//! * Once a reply cannot be written, the client is *lost*. No later reply is written, and no
+//!   command begins that has arrived more than `FRESH` ago.
 
 use std::{
     collections::VecDeque,
@@ -35,16 +36,17 @@ use futures::FutureExt;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, Interest, Ready},
-    time::sleep,
+    time::{Instant, sleep},
 };
 
-use super::{ends::End, spares::Spares};
+use super::{ends::End, spares::Spares, unsent_pops::UnsentPops};
 use crate::{
     admission::{
         ClientsTurn, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
         RequestMemory, ResponseBudget, ResponsePermit, Shortage, socket,
     },
     api::redis::{
+        execution::blocking::unsent::UnsentPop,
         node::{Node, clients::ClientHandle},
         protocol::reply::Output,
     },
@@ -55,6 +57,9 @@ use crate::{
 
 /// How long a request may make no progress.
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// For how long after their arrival the commands of a lost client may begin. Later, they could
+/// overwrite what the client has written since on another connection.
+const FRESH: Duration = Duration::from_secs(1);
 /// The most bytes that are read ahead from a client that waits for elements.
 const MAX_READ_AHEAD: usize = 256 * 1024;
 /// The largest input buffer that an idle or blocked client keeps.
@@ -120,6 +125,12 @@ pub(crate) struct Wire<'a> {
     /// Whether neither side reads: the client leaves its replies, and the node has no room to read
     /// ahead. The client may wait until the node reads.
     is_stuck: bool,
+    /// When the first bytes arrived since the socket was last empty; `None` while it is.
+    first_arrival: Option<Instant>,
+    /// Why the client is lost, if it is.
+    lost: Option<io::ErrorKind>,
+    /// Boxed, to keep an idle connection small.
+    unsent_pops: Option<Box<UnsentPops>>,
 }
 
 impl<'a> Wire<'a> {
@@ -152,6 +163,9 @@ impl<'a> Wire<'a> {
             unfinished: None,
             read_buffer_memory: None,
             is_stuck: false,
+            first_arrival: None,
+            lost: None,
+            unsent_pops: None,
         }
     }
 
@@ -184,6 +198,9 @@ impl<'a> Wire<'a> {
             self.prepare(rest);
             let read = pin!(self.stream.read_buf(&mut self.input)).poll(cx);
             if read.is_pending() {
+                // The rest of a command, or a command behind a blocked one, is as old as those.
+                self.first_arrival.take_if(|_| self.input.is_empty() && expected == 0);
+                self.lost.map_or(Ok(()), Err)?;
                 self.shrink(rest);
             }
             read.map_ok(Some)
@@ -367,7 +384,7 @@ impl<'a> Wire<'a> {
 
     /// Waits until the response budget has `bytes` for a reply. Sends earlier replies meanwhile.
     pub(crate) async fn make_room(&mut self, bytes: usize) -> Result<(), End> {
-        if !ResponsePermit::is_needed(bytes) {
+        if !ResponsePermit::is_needed(bytes) || self.is_lost() {
             return Ok(());
         }
         let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
@@ -403,16 +420,45 @@ impl<'a> Wire<'a> {
 
     /// Sends the replies until fewer than `most` bytes are pending, or the client waits until the
     /// node reads. What TLS has buffered counts as sent, unless `most` is 0.
+    ///
+    /// Fails if no further command may begin. That is not yet so for a lost client whose commands
+    /// are fresh.
     pub(crate) async fn send_all_but(&mut self, most: usize) -> Result<(), End> {
-        if self.output.is_empty() {
+        let sent = if self.output.is_empty() {
             // Nothing else would tell that the client has gone.
-            return Ok(self.stream_error()?);
+            self.stream_error().map_err(End::Lost)
+        } else if let Poll::Ready(sent) = poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await {
+            sent.map_err(End::Lost)
+        } else {
+            // Boxed, so that an idle connection does not keep its size.
+            Box::pin(self.wait_for_reader(most)).await
+        };
+        match sent {
+            Err(End::Lost(error)) => self.lose(error.kind()),
+            sent => sent?,
         }
-        if poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await?.is_ready() {
-            return Ok(());
-        }
-        // Boxed, so that an idle connection does not keep its size.
-        Box::pin(self.wait_for_reader(most)).await
+        self.check_fresh()
+    }
+
+    /// Fails if the client is lost, and its commands have arrived more than `FRESH` ago.
+    pub(crate) fn check_fresh(&self) -> Result<(), End> {
+        let is_fresh = || self.first_arrival.is_some_and(|at| at.elapsed() < FRESH);
+        self.lost.filter(|_| !is_fresh()).map_or(Ok(()), |why| Err(End::Lost(why.into())))
+    }
+
+    /// Gives up on the client: forgets its replies. Its pops go back when this is dropped.
+    pub(crate) fn lose(&mut self, why: io::ErrorKind) {
+        self.lost.get_or_insert(why);
+        (self.output, self.unread) = (Output::default(), None);
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost.is_some()
+    }
+
+    /// Keeps the pop of the last reply until that is sent.
+    pub(crate) fn keep_until_sent(&mut self, pop: UnsentPop) {
+        self.unsent_pops.get_or_insert_default().push(pop, self.output.unsent_bytes());
     }
 
     /// The slow path of `send_all_but`: the socket is full. Sends and reads ahead in turn.
@@ -473,11 +519,6 @@ impl<'a> Wire<'a> {
         Ok(())
     }
 
-    /// Forgets the replies that were not sent. The client cannot take half a reply for a whole one.
-    pub(crate) fn forget_replies(&mut self) {
-        self.output = Output::default();
-    }
-
     /// Holds the permit of a large reply until the reply is sent.
     pub(crate) fn keep_permit(&mut self, room: Option<ResponsePermit>) {
         if room.is_none() {
@@ -497,7 +538,7 @@ impl<'a> Wire<'a> {
     /// sent before may still be unread.
     pub(crate) fn has_gone(&self) -> bool {
         let ready = socket(self.stream).ready(Interest::READABLE).now_or_never();
-        ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
+        self.is_lost() || ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
     }
 
     /// Whether the pending replies have reached their limit, so that commands must be refused.
@@ -525,7 +566,8 @@ impl<'a> Wire<'a> {
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.output.len() + self.unwritten + self.ahead_bytes
+        let pops = self.unsent_pops.as_ref().map_or(0, |pops| pops.bytes());
+        self.output.len() + self.unwritten + self.ahead_bytes + pops
     }
 
     /// Takes as much memory as the buffers need. Returns false if the node has too little.
@@ -563,11 +605,13 @@ impl<'a> Wire<'a> {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.output.advance(written);
+            self.unsent_pops.iter_mut().for_each(|pops| pops.advance(written));
             self.is_stuck = false;
             self.node.metrics.redis.written_bytes.inc_by(written as u64);
         }
         ready!(self.connection.poll_flush(self.stream, cx))?;
         self.output.flushed();
+        self.unsent_pops = None;
         (self.unread, self.received, self.has_messages) = (None, 0, false);
         self.keep_loan_for_ahead();
         Poll::Ready(Ok(()))
@@ -598,6 +642,7 @@ impl<'a> Wire<'a> {
     /// Records that `read` bytes have arrived; 0 is the end of the stream.
     fn has_read(&mut self, read: usize) {
         self.arrivals += 1;
+        self.first_arrival.get_or_insert_with(Instant::now);
         self.received = self.received.saturating_add(read);
         self.has_ended |= read == 0;
         self.connection.record_transfer(read);

@@ -24,3 +24,4 @@ mod guards;
 mod many_keys;
 pub(crate) mod poll;
 mod taken;
+pub(crate) mod unsent;

@@ -42,6 +42,8 @@ pub(crate) enum Flag {
     /// Its reply has what it has removed, so it [waits longer](crate::service::Ctx::pops) for its
     /// outcome.
     Pops,
+    /// It pops without blocking, and the elements go back unless its reply is sent.
+    GoesBack,
     /// A client may run it before it authenticates, and during `CLIENT PAUSE`.
     BeforeLogin,
     /// It manages clients. A pause does not stop it, and it leaves the choice of CLIENT CACHING to

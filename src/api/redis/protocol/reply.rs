@@ -192,6 +192,8 @@ pub(crate) struct Output {
     tail: BytesMut,
     /// The bytes of `parts` in memory.
     bytes: usize,
+    /// The bytes of their repeats.
+    repeated: usize,
     /// How much of the first part was sent.
     sent: usize,
     /// Whether bytes were written to the socket since its last flush.
@@ -202,6 +204,11 @@ impl Output {
     /// The bytes in memory.
     pub(crate) fn len(&self) -> usize {
         self.bytes + self.tail.len()
+    }
+
+    /// The bytes that remain to be sent. Unlike `len`, this counts each repeat of a part.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.bytes + self.repeated + self.tail.len() - self.sent
     }
 
     /// Whether everything was sent.
@@ -255,6 +262,8 @@ impl Output {
         if *times == 0 {
             self.bytes -= first.len();
             self.parts.pop_front();
+        } else {
+            self.repeated -= first.len();
         }
     }
 
@@ -280,6 +289,7 @@ impl Output {
         match self.parts.back_mut() {
             Some((last, times)) if *last == self.tail => {
                 self.tail.clear();
+                self.repeated += last.len();
                 *times += 1;
             }
             _ => self.end_part(),

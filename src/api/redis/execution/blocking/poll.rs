@@ -85,7 +85,7 @@ fn values_of(found: Values) -> Vec<(Option<Versioned>, Option<Collection>)> {
 
 impl Client {
     /// Writes for this client, with the default timeout so that a pop can outlast an election.
-    fn writer(&self) -> Writer {
+    pub(super) fn writer(&self) -> Writer {
         Writer {
             node: Arc::clone(&self.node),
             keyspace: self.keyspace().clone(),
