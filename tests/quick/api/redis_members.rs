@@ -54,3 +54,29 @@ async fn clients_see_those_of_all_members() {
     first.stop().await;
     second.stop().await;
 }
+
+/// Two members of one cluster.
+async fn two_members() -> [Server; 2] {
+    let (cluster, cache) = (FakeCluster::of(3, 2), MachineCache::open());
+    let first = Server::start_member(1, Arc::clone(&cache), Arc::clone(&cluster)).await;
+    [first, Server::start_member(2, cache, cluster).await]
+}
+
+#[tokio::test]
+async fn a_role_sees_its_own_clients_on_all_members() {
+    let (members, mut clients) = (two_members().await, Vec::new());
+    for member in &members {
+        member.access.set_tokens(&["application".into()], &["root".into()]);
+        for token in ["root", "application", "application"] {
+            let mut client = Client::new(member).await;
+            client.ask(&format!("AUTH {token}\r\nCLIENT SETNAME {token}"), "+OK\n+OK").await;
+            clients.push(client);
+        }
+    }
+    let own = clients[1].reply("CLIENT LIST TYPE normal").await;
+    assert_eq!([own.matches("id=").count(), own.matches("name=application").count()], [4; 2]);
+    assert_eq!(clients[0].reply("CLIENT LIST").await.matches("id=").count(), 6);
+    for member in members {
+        member.stop().await;
+    }
+}

@@ -2,7 +2,8 @@
 //! client-side caching.
 //!
 //! LIST, KILL and UNBLOCK first run on this node. For an administrator, `merge_member_replies` then
-//! sends them to the other nodes, which run them in `for_member`, and merges the replies.
+//! sends them to the other nodes, which run them in `for_member`, and merges the replies. Any other
+//! role lists its own connections in that way.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,6 +30,9 @@ use crate::{
 
 /// The first word of a command that goes to other members.
 pub(crate) const CLIENT: &[u8] = b"client";
+/// Replaces LIST for a role that is no administrator, whose name follows. A member of release 0.6
+/// does not know it, and lists nothing.
+const LIST_OF_ROLE: &str = "list-of-role";
 /// How long to wait for other members, which answer from memory.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(300);
 const NO_CLIENT: &str = "ERR No such client";
@@ -126,7 +130,7 @@ fn client(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
 
 /// Runs an administrator's LIST, KILL or UNBLOCK on the other nodes, and merges their answers into
 /// this node's `reply`: lists are joined, and counts are added. Unreachable nodes are left out.
-/// Other roles get `reply` unchanged.
+/// Other roles do so only for LIST.
 pub(crate) async fn merge_member_replies(
     client: &Client,
     arguments: &Arguments,
@@ -134,11 +138,15 @@ pub(crate) async fn merge_member_replies(
 ) -> Result<Reply, Reply> {
     let is_refused = matches!(&reply, Err(error) if *error != Reply::error(NO_CLIENT));
     let Node { access, cluster, .. } = &*client.node;
-    if is_refused || !access.is_admin(client.role()) {
+    let is_admin = access.is_admin(client.role());
+    if is_refused || !is_admin && subcommand(arguments) != "list" {
         return reply;
     }
     let (others, mut words) = (cluster.other_nodes(), arguments.to_vec());
     words[0] = Bytes::from_static(CLIENT);
+    if !is_admin {
+        words.splice(1..2, [LIST_OF_ROLE.into(), client.role_name().into()]);
+    }
     let asked =
         others.iter().map(|member| cluster.ask_redis(member, words.clone(), MEMBER_TIMEOUT));
     let answers = join_all(asked).await.into_iter().filter_map(|answer| answer.ok()?.pop());
@@ -156,13 +164,18 @@ pub(crate) async fn merge_member_replies(
     })
 }
 
-/// Runs LIST, KILL or UNBLOCK for an administrator who is connected to another node. Returns one
-/// word: the list, or the number of affected clients.
+/// Runs LIST, KILL or UNBLOCK for a client of another node. Returns one word: the list, or the
+/// number of affected clients.
 pub(crate) fn for_member(node: &Node, arguments: &Arguments) -> Option<Vec<Bytes>> {
     let (name, options) = (subcommand(arguments.get(..2)?), &arguments[2..]);
     let answer = match name.as_str() {
         "list" => {
             let found = listed(options).ok()?.find_all(node);
+            found.iter().map(|peer| peer.describe(&node.access)).collect()
+        }
+        LIST_OF_ROLE => {
+            let (role, options) = options.split_first()?;
+            let found = listed(options).ok()?.find_of_role(node, role);
             found.iter().map(|peer| peer.describe(&node.access)).collect()
         }
         "kill" => {
@@ -237,11 +250,19 @@ impl Filter {
             && peer.since.elapsed() >= self.least_age
     }
 
-    /// The matching clients of this node. Unless `client` is an administrator, it sees only itself.
+    /// The matching clients of this node. Unless `client` is an administrator, it sees only those
+    /// of its role.
     fn find(&self, client: &Client) -> Vec<Arc<ClientHandle>> {
-        let sees_all = client.node.access.is_admin(client.role());
-        let mut found = self.find_all(&client.node);
-        found.retain(|peer| sees_all || peer.id == client.peer.id);
+        match client.node.access.is_admin(client.role()) {
+            true => self.find_all(&client.node),
+            false => self.find_of_role(&client.node, client.role_name().as_bytes()),
+        }
+    }
+
+    fn find_of_role(&self, node: &Node, role: &[u8]) -> Vec<Arc<ClientHandle>> {
+        let mut found = self.find_all(node);
+        // Strangers, and clients whose credentials have expired, have no role in common.
+        found.retain(|peer| !role.is_empty() && node.access.name(peer.role()).as_bytes() == role);
         found
     }
 
