@@ -80,3 +80,18 @@ async fn a_role_sees_its_own_clients_on_all_members() {
         member.stop().await;
     }
 }
+
+#[tokio::test]
+async fn only_memory_limits_the_channels_of_a_connection() {
+    let server = Server::start().await;
+    let mut client = Client::new(&server).await;
+    client.reply("HELLO 3").await;
+    for first in (0..20_000).step_by(1000) {
+        let names: String = (first..first + 1000).map(|task| format!(" task-{task}")).collect();
+        let replies = client.reply(&format!("SUBSCRIBE{names}")).await;
+        assert!(replies.ends_with(&format!(":{}\r\n", first + 1000)), "{replies:.200}");
+    }
+    drop(client);
+    until(&mut Client::new(&server).await, "PUBSUB NUMSUB task-9", "*2\n$6\ntask-9\n:0").await;
+    server.stop().await;
+}

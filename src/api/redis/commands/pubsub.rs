@@ -16,7 +16,7 @@ use super::help::{self, other_subcommand};
 use crate::{
     api::redis::{
         node::messages::{
-            channels::{Kind, gets_notifications, sharded, shown},
+            channels::{Kind, Subscriber, gets_notifications, sharded, shown},
             invalidations::INVALIDATION_CHANNEL,
         },
         planning::{
@@ -124,6 +124,7 @@ pub(crate) async fn subscribe(
             client.check_channel(name, Right::Read)?;
         }
     }
+    client.grow_reservation(Subscriber::bytes_of(&names))?;
     if names.iter().any(gets_notifications) {
         let notified = client.node.notifications.begin(client.ctx().timeout).await;
         let notified = notified.map_err(|error| client.fail_setup(error))?;

@@ -42,8 +42,6 @@ use crate::{
 const MAX_NAME_BYTES: usize = MAX_KEY_BYTES + 64;
 /// The longest pattern. Each message is compared with all of them.
 const MAX_PATTERN_BYTES: usize = 256;
-/// The most subscriptions of a connection.
-const MAX_SUBSCRIPTIONS: usize = 16 * 1024;
 /// The most patterns of a connection. Each message is compared with every pattern.
 const MAX_PATTERNS: usize = 1024;
 /// What a subscription takes besides its name, in bytes.
@@ -561,7 +559,7 @@ impl Subscriber {
         [self.channels.len(), self.patterns.len()]
     }
 
-    /// Checks that there is room for more subscriptions.
+    /// Checks the limits on names and on patterns. The client's reservation limits the channels.
     pub(crate) fn check(&self, kind: Kind, names: &[Bytes]) -> Result<(), Reply> {
         let (what, limit) = match kind {
             Kind::Channel => ("channel name", MAX_NAME_BYTES),
@@ -574,18 +572,18 @@ impl Subscriber {
             )));
         }
         let patterns = if kind == Kind::Pattern { self.patterns.len() + names.len() } else { 0 };
-        for (count, limit, what) in [
-            (self.count() + names.len(), MAX_SUBSCRIPTIONS, "subscriptions"),
-            (patterns, MAX_PATTERNS, "patterns"),
-        ] {
-            if count > limit {
-                return Err(Reply::Error(format!(
-                    "ERR the connection would have {count} {what} and the limit is {limit}; open \
-                     another connection for more"
-                )));
-            }
+        if patterns > MAX_PATTERNS {
+            return Err(Reply::Error(format!(
+                "ERR the connection would have {patterns} patterns and the limit is \
+                 {MAX_PATTERNS}; open another connection for more"
+            )));
         }
         Ok(())
+    }
+
+    /// The most memory that subscriptions to these names add.
+    pub(crate) fn bytes_of(names: &[Bytes]) -> usize {
+        names.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum()
     }
 
     pub(crate) fn subscribe(&mut self, kind: Kind, name: &[u8]) {
@@ -628,7 +626,9 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         let shared = &self.shared;
-        self.channels.iter().for_each(|name| shared.remove(Kind::Channel, name, &self.inbox));
+        offload(self.channels.len() * ITEM_BYTES, || {
+            self.channels.iter().for_each(|name| shared.remove(Kind::Channel, name, &self.inbox));
+        });
         self.patterns.iter().for_each(|name| shared.remove(Kind::Pattern, name, &self.inbox));
         shared.monitor(&self.inbox, false);
     }
@@ -714,6 +714,5 @@ mod tests {
         assert!(check(Kind::Channel, 1, MAX_NAME_BYTES + 1).contains("choose a shorter one"));
         assert!(check(Kind::Pattern, 1, MAX_PATTERN_BYTES + 1).contains("limit is 256"));
         assert!(check(Kind::Pattern, MAX_PATTERNS, 1).contains("1025 patterns"));
-        assert!(check(Kind::Channel, MAX_SUBSCRIPTIONS, 1).contains("16385 subscriptions"));
     }
 }
