@@ -39,6 +39,7 @@ use super::{
         topology::{ADDRESS, Port, Topology},
         wait_queues::WaitQueues,
     },
+    scripting::members::{self, FORGET_SCRIPTS, SCRIPTS},
 };
 use crate::{
     admission::{Admission, Connection, Footprint},
@@ -225,6 +226,11 @@ fn answer_member(node: &Node, from: u64, words: &[Bytes]) -> Option<Vec<Bytes>> 
             Some(vec![last.to_string().into()])
         }
         CLIENT => client_command::for_member(node, words),
+        SCRIPTS => Some(members::texts_for_member(node, &words[1..])),
+        FORGET_SCRIPTS => {
+            node.scripts.forget();
+            Some(Vec::new())
+        }
         // Other nodes must not send clients here.
         ADDRESS if node.cluster.is_loading() || node.cluster.is_lagging() => None,
         ADDRESS => Some(node.topology.as_ref()?.announcement(&*node.cluster)),

@@ -95,3 +95,19 @@ async fn only_memory_limits_the_channels_of_a_connection() {
     until(&mut Client::new(&server).await, "PUBSUB NUMSUB task-9", "*2\n$6\ntask-9\n:0").await;
     server.stop().await;
 }
+
+#[tokio::test]
+async fn a_transaction_finds_a_script_that_another_member_has_run() {
+    const EXEC: &str = "MULTI\r\nEVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0\r\nEXEC";
+    let members = two_members().await;
+    let (mut first, mut second) = (Client::new(&members[0]).await, Client::new(&members[1]).await);
+    first.ask("EVAL \"return 1\" 0", ":1").await;
+    second.ask(EXEC, "+OK\n+QUEUED\n*1\n:1").await;
+    second.ask("SCRIPT FLUSH", "+OK").await;
+    for client in [&mut second, &mut first] {
+        client.ask(EXEC, "+OK\n+QUEUED\n*1\n-NOSCRIPT No matching script. Please use EVAL.").await;
+    }
+    for member in members {
+        member.stop().await;
+    }
+}

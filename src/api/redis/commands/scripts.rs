@@ -16,7 +16,7 @@ use crate::{
             reply::Reply,
         },
         scripting::{
-            lua,
+            lua, members,
             stored::{self, KEYSPACE},
         },
         session::client::Client,
@@ -129,8 +129,8 @@ async fn flush(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
     check_flush_mode(options, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")?;
     client
         .check(client.node.access.allows_all(client.role()), "delete the scripts of all roles")?;
-    client.node.scripts.forget();
     let cleared = KEYSPACE.clear(client).await;
+    members::forget_everywhere(&client.node).await;
     client.audit("SCRIPT FLUSH", format!("all scripts as {}", client.role_name()), &cleared);
     Ok(cleared.map(|()| Reply::OK)?)
 }

@@ -14,6 +14,7 @@ use crate::api::redis::{
     commands::scripts,
     node::script_cache::Script,
     protocol::{arguments::Arguments, reply::Reply},
+    scripting::members,
     session::client::Client,
 };
 
@@ -54,6 +55,10 @@ impl Prepared {
                 self.texts.insert(sha1, text);
             }
         }
+        let missing = self.texts.iter().filter(|(_, text)| text.is_none());
+        let missing: Vec<_> = missing.map(|(sha1, _)| sha1.clone()).collect();
+        let found = members::find(client, &missing).await;
+        self.texts.extend(found.into_iter().map(|(sha1, text)| (sha1, Some(text))));
         function_calls::prepare(client).await
     }
 

@@ -19,7 +19,7 @@ use crate::api::redis::protocol::{
 };
 
 /// The most scripts that a node remembers, and their most bytes. Clients send forgotten ones again.
-const MAX_SCRIPTS: usize = 500;
+pub(crate) const MAX_SCRIPTS: usize = 500;
 const MAX_BYTES: usize = crate::admission::accounts::SCRIPTS.fixed();
 
 /// A script with its arguments.

@@ -4,6 +4,7 @@
 //! functions, each in a `node_keyspace`.
 
 pub(super) mod lua;
+pub(super) mod members;
 pub(super) mod node_keyspace;
 pub(super) mod stored;
 pub(super) mod stored_libraries;
