@@ -39,7 +39,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::meter::Meter;
-pub use self::{cgroup::Cgroup, free_pages::return_large_blocks_at_once, meter::Usage};
+pub use self::{
+    cgroup::Cgroup,
+    free_pages::return_large_blocks_at_once,
+    meter::{Usage, allocator_page_bytes},
+};
 
 const MIB: u64 = 1 << 20;
 /// What a frozen copy may retain even while memory is short.

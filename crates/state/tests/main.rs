@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod aborts;
+mod allocated;
 mod attempts;
 mod codec;
 mod cost;
@@ -39,3 +40,7 @@ mod spread_golden;
 mod staged;
 mod support;
 mod tombstones;
+
+/// As in the binary. `allocated` reads its counters.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

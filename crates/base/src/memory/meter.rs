@@ -6,12 +6,15 @@
 use std::{
     fs::File,
     os::unix::fs::FileExt,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use tikv_jemalloc_ctl::{epoch, stats};
+use tikv_jemalloc_ctl::{Access, AsName, epoch, stats};
 use tokio::time::Instant;
 
 use super::cgroup::{Cgroup, Foreign};
@@ -22,6 +25,15 @@ const KERNEL_AGE: Duration = Duration::from_millis(1);
 const HEAP_AGE: Duration = Duration::from_millis(4);
 /// For how long the cgroup's figures are cached. The kernel adds them up over all CPUs.
 const GROUP_AGE: Duration = Duration::from_millis(200);
+
+/// The size of jemalloc's pages. It is fixed when jemalloc is built, and may exceed the kernel's: a
+/// build for arm64 has pages of 64 KiB.
+pub fn allocator_page_bytes() -> u64 {
+    static BYTES: LazyLock<usize> = LazyLock::new(|| {
+        b"arenas.page\0".name().read().unwrap_or_else(|_| rustix::param::page_size())
+    });
+    *BYTES as u64
+}
 
 /// The memory of a process, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -50,7 +50,12 @@ impl Expiring {
     }
 
     pub(super) fn counted(&self) -> u64 {
-        if self.is_empty() { 0 } else { HASH_BYTES + PLACE_BYTES * self.len() as u64 }
+        Self::counted_for(self.len() as u64)
+    }
+
+    /// The counted bytes of an index of so many fields.
+    pub(super) fn counted_for(fields: u64) -> u64 {
+        if fields == 0 { 0 } else { HASH_BYTES + PLACE_BYTES * fields }
     }
 
     pub(super) fn soonest(&self) -> Option<UnixMillis> {

@@ -131,6 +131,14 @@ impl Summary {
         self.counted.checked_sub(overhead)?.checked_sub(COLLECTION_BYTES)
     }
 
+    /// The least and the most bytes that the elements can have. [`Self::bytes`] includes the index
+    /// of a hash's deadlines, and the summary does not say how many fields are in it.
+    pub(crate) fn element_bytes_range(&self) -> [u64; 2] {
+        let indexed = self.soonest.map_or([0, 0], |_| [self.count, 1]);
+        indexed
+            .map(|fields| self.bytes().unwrap_or(0).saturating_sub(Expiring::counted_for(fields)))
+    }
+
     pub(super) fn sum(&self) -> Sum {
         let (count, bytes) = (self.count as usize, self.bytes().unwrap_or(0));
         Sum { count, items: count, bytes, digest: self.digest }

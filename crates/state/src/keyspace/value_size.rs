@@ -59,6 +59,6 @@ impl ValueSize {
         let packed = self.elements.filter(Summary::is_small);
         let packed = packed.map_or(0, |all| Summary::BYTES as u64 + all.counted - all.saved());
         let requested = Record::requested_for(key.len() + self.stored + packed as usize, expires);
-        allocated(requested, expires, self.elements.filter(|all| !all.is_small()))
+        allocated(key, requested, expires, self.elements.filter(|all| !all.is_small()))
     }
 }
