@@ -3,7 +3,9 @@
 //! A start passes through every state since the newest snapshot. These may be far larger than the
 //! present one. An error that names the memory is more useful than an OOM kill at each start.
 
-use std::io;
+use std::{io, time::Duration};
+
+use tokio::time::Instant;
 
 use super::{gaps::Gaps, oversized, state_machine::apply_log_with};
 use crate::{
@@ -14,12 +16,20 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// Loads the newest snapshot, and applies the committed entries after it. Returns the state, and
-/// the peak of its counted bytes during the replay.
+/// The state after a start.
+pub(super) struct Loaded {
+    pub(super) machine: Machine,
+    /// The peak of its counted bytes during the replay.
+    pub(super) peak_bytes: u64,
+    /// How long the entries after the snapshot have taken.
+    pub(super) replay_time: Duration,
+}
+
+/// Loads the newest snapshot, and applies the committed entries after it.
 ///
 /// # Errors
 /// Of the kind `OutOfMemory` if the process would exceed its limit.
-pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<(Machine, u64)> {
+pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<Loaded> {
     let (mut machine, mut largest) = (Machine::new(), 0_u64);
     let mut make_room = |bytes: u64| {
         largest = bytes.max(largest);
@@ -42,16 +52,17 @@ pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<(Machine, u64
         let applied = machine.last_applied().map_or(0, |last| last.index);
         check_memory(|| peak_bytes + log.bytes_since(applied))
     };
-    let mut gaps = Gaps::default();
+    let (mut gaps, begun) = (Gaps::default(), Instant::now());
     let machine = apply_log_with(machine, log, end, |machine, next| {
         gaps.fill(machine)?;
         check(machine)?;
         make_room(next.oversized_bytes(machine))
     })?;
+    let replay_time = begun.elapsed();
     check(&machine)?;
     // The next snapshot copies each value.
     oversized::wait_for_room(largest.min(LARGEST_VALUE_BYTES as u64), || false)?;
-    Ok((machine, peak_bytes))
+    Ok(Loaded { machine, peak_bytes, replay_time })
 }
 
 /// Fails if the process is close to its memory limit. A state that grew under the same limit stays

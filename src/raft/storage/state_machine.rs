@@ -89,6 +89,8 @@ pub struct SharedState {
     freeing: Freeing,
     /// The size of the entries that were applied since this node started.
     applied_bytes: Arc<AtomicU64>,
+    /// See [`Self::apply_time`].
+    apply_nanos: AtomicU64,
     /// See [`Self::stamped_term`].
     stamped_term: AtomicU64,
     restore_peak_bytes: AtomicU64,
@@ -114,6 +116,7 @@ impl SharedState {
             key_locks,
             freeing,
             applied_bytes,
+            apply_nanos: AtomicU64::new(0),
             stamped_term: AtomicU64::new(0),
             restore_peak_bytes: AtomicU64::new(0),
             builders: Arc::default(),
@@ -130,6 +133,15 @@ impl SharedState {
     /// The most counted bytes that the state had while this node started.
     pub fn restore_peak_bytes(&self) -> u64 {
         self.restore_peak_bytes.load(Relaxed)
+    }
+
+    /// How long apply has taken since this node started, with the replay at that start.
+    pub fn apply_time(&self) -> Duration {
+        Duration::from_nanos(self.apply_nanos.load(Relaxed))
+    }
+
+    fn count_apply_time(&self, time: Duration) {
+        self.apply_nanos.fetch_add(time.as_nanos() as u64, Relaxed);
     }
 
     /// The term of the last entry with a timestamp that was applied since this node started.
@@ -330,9 +342,10 @@ impl StateMachine {
     /// If the snapshot or the log cannot be read, or do not fit into memory.
     pub(crate) async fn restore(&self) -> io::Result<()> {
         let (log, snapshots) = (self.log.clone(), self.snapshots.snapshots.clone());
-        let (machine, peak_bytes) =
+        let restore::Loaded { machine, peak_bytes, replay_time } =
             off_the_runtime(move || restore::load(&snapshots, &log)).await?;
         self.shared.restore_peak_bytes.store(peak_bytes, Relaxed);
+        self.shared.count_apply_time(replay_time);
         self.replace(machine);
         Ok(())
     }
@@ -382,7 +395,9 @@ impl StateMachine {
         let (outcomes, clock, released, garbage) = {
             let mut machine = self.shared.write();
             let before = cfg!(debug_assertions).then(|| Progress::of(&machine));
+            let begun = Instant::now();
             let outcomes = change.apply(&mut machine);
+            self.shared.count_apply_time(begun.elapsed());
             if let Some(before) = before {
                 before.assert_kept_by(&machine);
             }

@@ -12,7 +12,11 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{reclaim::GarbageEstimate, restart_peak::RestartPeak};
+use super::{
+    reclaim::GarbageEstimate,
+    replay_time::{ReplayTime, longest_replay},
+    restart_peak::RestartPeak,
+};
 use crate::raft::{Node, PeerHost, hello};
 
 /// How often the tasks check whether something is due.
@@ -35,8 +39,10 @@ const LEARN_ROUND: Duration = Duration::from_millis(500);
 pub async fn compact_log(node: Arc<Node>) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let peak = RestartPeak::new(node.snapshot_and_purged().0, node.state().restore_peak_bytes());
-    let mut compaction = Compaction { peak, ..Compaction::default() };
+    let newest = node.snapshot_and_purged().0;
+    let peak = RestartPeak::new(newest, node.state().restore_peak_bytes());
+    let mut compaction =
+        Compaction { peak, replay: ReplayTime::new(newest), ..Compaction::default() };
     loop {
         rounds.tick().await;
         load_boot_records(&node);
@@ -143,6 +149,7 @@ struct Compaction {
     size: SettledSize,
     garbage: GarbageEstimate,
     peak: RestartPeak,
+    replay: ReplayTime,
     /// The index of the newest snapshot when a full disk asked for the next one.
     full_since: Option<u64>,
 }
@@ -180,13 +187,21 @@ impl SettledSize {
     }
 }
 
-/// Writes a snapshot if the log has grown enough. Then purges the entries up to the *previous*
-/// snapshot, so that a follower that is slightly behind still finds the entries it needs.
+/// Writes a snapshot if the log has grown enough, or is slow to replay. Then purges the entries up
+/// to the *previous* snapshot, so that a follower that is slightly behind still finds its entries.
 ///
 /// A full disk gets its snapshot early, and keeps no entries that a snapshot covers.
 async fn compact(node: &Node, compaction: &mut Compaction) {
-    let Compaction { last_request, no_room, delayed_purge, size: late, garbage, peak, full_since } =
-        compaction;
+    let Compaction {
+        last_request,
+        no_room,
+        delayed_purge,
+        size: late,
+        garbage,
+        peak,
+        replay,
+        full_since,
+    } = compaction;
     let (snapshot, purged) = node.snapshot_and_purged();
     let (applied, state, size) = {
         let state = node.state().read();
@@ -233,7 +248,14 @@ async fn compact(node: &Node, compaction: &mut Compaction) {
     let every = staggered(every(late.of(state)), rank, members.len());
     let every = every.max(postponed.min(log.max_bytes() / 2));
     let grown = log.bytes_since(since);
-    let due = (grown >= every || has_shrunk || is_full && garbage.is_worth_a_snapshot(size, grown))
+    let longest = longest_replay(size, node.options().snapshot_log_bytes).as_millis() as u64;
+    // The staggering shortens, so start above the least time.
+    let longest = Duration::from_millis(staggered(longest / 3 * 4, rank, members.len()));
+    let is_slow = replay.observe(snapshot, node.state().apply_time()) > longest && postponed == 0;
+    let due = (grown >= every
+        || is_slow
+        || has_shrunk
+        || is_full && garbage.is_worth_a_snapshot(size, grown))
         && applied.is_some_and(|applied| applied.index > since);
     if !due || is_pending {
         return;

@@ -9,5 +9,6 @@ pub mod maintenance;
 pub(super) mod messaging;
 pub(super) mod node_view;
 pub(super) mod reclaim;
+mod replay_time;
 mod restart_peak;
 pub(super) mod status;

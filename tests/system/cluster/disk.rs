@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout};
 
-use crate::harness::{Cluster, Node, Options, content, converges, eventually};
+use crate::harness::{Cluster, Node, Options, Redis, content, converges, eventually};
 
 /// Keys that are overwritten again and again.
 #[derive(Clone, Copy)]
@@ -182,4 +182,22 @@ async fn a_node_refuses_writes_before_it_takes_more_than_its_limit() {
     cluster.wait_ready().await;
     assert!(client.get("key-0").await.unwrap().is_some(), "reads go on");
     assert!(cluster.nodes[0].disk_bytes() < LIMIT);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_log_that_is_slow_to_replay_gets_a_snapshot() {
+    let cluster = Cluster::start(&Options { nodes: 1, ..Options::default() }).await;
+    let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
+    let ids: Vec<_> = (0..100_000).map(|id| id.to_string()).collect();
+    for ids in ids.chunks(5000) {
+        let push = ["RPUSH", "ids"].into_iter().chain(ids.iter().map(String::as_str));
+        redis.ask(&push.collect::<Vec<_>>()).await.unwrap();
+    }
+    let search: [&[&str]; 2] = [&["LREM", "ids", "0", "7"], &["LPUSH", "ids", "7"]];
+    eventually("a snapshot", Duration::from_secs(40), async || {
+        redis.ask_all(&search.repeat(100)).await?;
+        let status = cluster.status(0).await?;
+        (status.snapshot_index > 0).then_some(()).ok_or(format!("{status:?}"))
+    })
+    .await;
 }
