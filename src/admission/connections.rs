@@ -126,6 +126,8 @@ pub(crate) struct Connections {
     ending: AtomicUsize,
     /// The number of open connections whose buffers have [`grown`].
     grown: AtomicUsize,
+    /// The number of open connections that do without the port's TLS.
+    declining_tls: AtomicUsize,
     /// Cancelled when the port closes.
     closing: CancellationToken,
 }
@@ -160,6 +162,7 @@ pub struct Connection {
     address: SocketAddr,
     client: Arc<Client>,
     uses_tls: AtomicBool,
+    declines_tls: AtomicBool,
     /// Whether the client has the certificate of a node.
     is_of_node: AtomicBool,
     /// The names in the client's certificate.
@@ -244,6 +247,7 @@ impl Connections {
             turns: AtomicUsize::new(0),
             ending: AtomicUsize::new(0),
             grown: AtomicUsize::new(0),
+            declining_tls: AtomicUsize::new(0),
             closing: CancellationToken::new(),
         });
         let mut ports = group.0.ports.lock();
@@ -270,6 +274,7 @@ impl Connections {
             address,
             client,
             uses_tls: AtomicBool::new(false),
+            declines_tls: AtomicBool::new(false),
             is_of_node: AtomicBool::new(false),
             names: OnceLock::new(),
             ending: self.closing.child_token(),
@@ -344,6 +349,12 @@ impl Connection {
 
     pub(crate) fn has_tls(&self) -> bool {
         self.uses_tls.load(Relaxed)
+    }
+
+    /// Notes that the client of a port with TLS does without it.
+    pub(crate) fn declines_tls(&self) {
+        self.declines_tls.store(true, Relaxed);
+        self.port.declining_tls.fetch_add(1, Relaxed);
     }
 
     /// Notes that the client uses TLS, and the names in its certificate.
@@ -501,6 +512,7 @@ impl Connection {
             self.port.ending.fetch_sub(1, Relaxed);
         }
         self.forget_growth();
+        self.port.declining_tls.fetch_sub(self.declines_tls.swap(false, Relaxed).into(), Relaxed);
         self.port.group.widened.fetch_sub(self.is_widened.swap(false, Relaxed).into(), Relaxed);
         *self.backlog.lock() = None;
         // Removes it from the candidates to cut off.

@@ -262,7 +262,11 @@ async fn negotiate_tls(
             Ok(stream)
         }
         Some(tls) if tls.plaintext.is_none() => Err(Refused::NeedsTls(stream)),
-        _ => Ok(Stream::Left(stream)),
+        Some(_) => {
+            connection.declines_tls();
+            Ok(Stream::Left(stream))
+        }
+        None => Ok(Stream::Left(stream)),
     }
 }
 

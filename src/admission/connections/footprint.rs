@@ -7,6 +7,7 @@
 use std::{
     io,
     pin::Pin,
+    sync::atomic::Ordering::Relaxed,
     task::{Context, Poll},
     time::Duration,
 };
@@ -88,9 +89,11 @@ impl Connections {
             && memory::usage().used() + all > marks.used
     }
 
-    /// The memory of `count` idle connections of this port.
+    /// The memory of `count` idle connections of this port. If the port has TLS, each counts with
+    /// it until its first byte shows otherwise.
     fn bytes_of(&self, count: usize) -> u64 {
-        self.footprint.map_or(0, |footprint| (count * footprint.idle_bytes) as u64)
+        let saved = self.declining_tls.load(Relaxed).min(count) * TLS_BYTES;
+        self.footprint.map_or(0, |footprint| (count * footprint.idle_bytes - saved) as u64)
     }
 }
 
@@ -130,5 +133,28 @@ impl Connection {
     /// The memory of the send queue, if it is full.
     pub fn backlog_bytes(&self) -> u64 {
         if self.has_backlog() { BACKLOG_BYTES } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admission::PortGroup;
+
+    #[test]
+    fn only_connections_that_may_use_tls_are_charged_for_it() {
+        let footprint = Footprint {
+            idle_bytes: 1000,
+            has_flow_control: false,
+            replaceable_after: Duration::MAX,
+        };
+        let port = Connections::new(32, Some(footprint.with_tls(true)), &PortGroup::default());
+        let all = [(); 3].map(|()| port.open(([127, 0, 0, 1], 1).into()));
+        let charged = || port.bytes_of(port.staying()) as usize;
+        assert_eq!(charged(), 3 * (1000 + TLS_BYTES), "they have not sent their first byte");
+        all[..2].iter().for_each(|one| one.declines_tls());
+        assert_eq!(charged(), 3000 + TLS_BYTES);
+        all[0].closed();
+        assert_eq!(charged(), 2000 + TLS_BYTES);
     }
 }
