@@ -254,6 +254,7 @@ fn keyspaces(deps: &Deps) -> Vec<KeyspaceSample> {
             cap_bytes: keyspace.effective_cap,
             evicts: keyspace.policy != Policy::NoEviction,
             evictions: keyspace.evictions,
+            queue_evictions: deps.cluster.queue_evictions(keyspace.id),
             expirations: keyspace.expirations,
             hits,
             misses,

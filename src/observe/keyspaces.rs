@@ -27,6 +27,8 @@ pub struct KeyspaceSample {
     pub evicts: bool,
     /// `larder_keyspace_evictions_total`
     pub evictions: u64,
+    /// `larder_keyspace_queue_evictions_total`
+    pub queue_evictions: u64,
     /// `larder_keyspace_expirations_total`
     pub expirations: u64,
     /// `larder_keyspace_hits_total`: hits on this node.
@@ -49,7 +51,7 @@ impl KeyspaceSamples {
 /// A metric's name, help, type and value.
 type Column = (&'static str, &'static str, MetricType, fn(&KeyspaceSample) -> u64);
 
-const COLUMNS: [Column; 8] = [
+const COLUMNS: [Column; 9] = [
     ("keyspace_keys", "Keys in the keyspace", MetricType::Gauge, |k| k.keys),
     (
         "keyspace_bytes",
@@ -70,6 +72,12 @@ const COLUMNS: [Column; 8] = [
         |k| k.evicts.into(),
     ),
     ("keyspace_evictions", "Keys evicted from the keyspace", MetricType::Counter, |k| k.evictions),
+    (
+        "keyspace_queue_evictions",
+        "Lists, streams and sorted sets without a TTL that this node has evicted from the keyspace",
+        MetricType::Counter,
+        |k| k.queue_evictions,
+    ),
     ("keyspace_expirations", "Keys in the keyspace that expired", MetricType::Counter, |k| {
         k.expirations
     }),

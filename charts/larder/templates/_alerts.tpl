@@ -135,6 +135,15 @@
     runbook_url: {{ print $runbook "#larderkeyspacefillsup" | quote }}
     summary: '{{ `Keyspace {{ $labels.keyspace }} has less than 15 % of its max memory left` }}'
     description: Its policy is noeviction, so it refuses writes once it is full.
+- alert: LarderQueuesEvicted
+  expr: max by (keyspace) (increase(larder_keyspace_queue_evictions_total{{ printf "{%s}" $pods }}[{{ mul 6 $window }}s])) > 0
+  for: {{ $short }}s
+  labels:
+    severity: warning{{ $label }}
+  annotations:
+    runbook_url: {{ print $runbook "#larderqueuesevicted" | quote }}
+    summary: '{{ `Keyspace {{ $labels.keyspace }} has evicted a list, stream or sorted set without a TTL` }}'
+    description: '{{ `If it holds jobs, run: larder keyspace set {{ $labels.keyspace }} --policy noeviction` }}'
 - alert: LarderPeersRefused
   expr: sum by (reason) (increase(larder_peer_refused_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
   for: {{ mul 3 $window }}s

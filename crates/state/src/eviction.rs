@@ -238,6 +238,22 @@ fn is_over(keyspace: &Keyspace) -> bool {
 }
 
 impl Machine {
+    /// How many lists, streams and sorted sets without a TTL this copy of the state has evicted
+    /// from a keyspace. Such a key is often a whole queue of jobs. Not part of the replicated
+    /// state.
+    ///
+    /// Those of the databases count for "default", whose policy has evicted them.
+    pub fn queue_evictions(&self, keyspace: u32) -> u64 {
+        let own = self.keyspaces.get_key_value(&keyspace).filter(|_| !is_database(keyspace));
+        let databases = self.used_databases().filter(|_| keyspace == 0);
+        own.into_iter().chain(databases).map(|(_, one)| one.queue_evictions).sum()
+    }
+
+    /// Begins those counts anew, so that a replay reports no eviction a second time.
+    pub fn reset_queue_evictions(&mut self) {
+        self.keyspaces.values_mut().for_each(|keyspace| keyspace.queue_evictions = 0);
+    }
+
     /// Whether an entry stamped `now` would remove anything. If no writes arrive, the leader
     /// proposes a tick for it.
     pub fn is_due(&self, now: UnixMillis) -> bool {

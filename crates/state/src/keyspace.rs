@@ -99,6 +99,8 @@ pub(super) struct Keyspace {
     pub(super) arrival: Arrival,
     pub(super) evictions: u64,
     pub(super) expirations: u64,
+    /// Not replicated: see [`Machine::queue_evictions`](super::Machine::queue_evictions).
+    pub(super) queue_evictions: u64,
     /// Derived: the cap in force; `None` for no cap.
     pub(super) effective_cap: Option<u64>,
     /// Derived: set only while `effective_cap` is lowered for a write to a member of the group.
@@ -146,6 +148,7 @@ impl Keyspace {
             arrival: Arrival::default(),
             evictions: 0,
             expirations: 0,
+            queue_evictions: 0,
             effective_cap: None,
             shared_cap: None,
             whole: Trees::default(),

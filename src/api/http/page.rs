@@ -148,7 +148,9 @@ impl StatusPage {
             can_log_in: false,
             shard: (!shards.is_empty()).then(|| self.cluster.shard()),
             shards,
-            keyspaces: keyspaces.map(|keyspace| keyspace_json(keyspace, &members)).collect(),
+            keyspaces: keyspaces
+                .map(|keyspace| keyspace_json(keyspace, &members, &*self.cluster))
+                .collect(),
             members: members.into_iter().map(|member| member_json(member, &hosts)).collect(),
         }
     }
@@ -304,6 +306,8 @@ struct KeyspaceJson {
     /// 0 for none.
     cap_bytes: u64,
     evictions: u64,
+    /// The evicted lists, streams and sorted sets without a TTL that this node has seen.
+    queue_evictions: u64,
     /// Whether a write fails when the keyspace is full.
     refuses: bool,
     /// On all members, each since its start.
@@ -341,7 +345,11 @@ fn member_json(member: MemberFigures, hosts: &BTreeMap<u64, String>) -> MemberJs
     MemberJson { name: node.name, id, host, voter, silent, stopped_ms, figures }
 }
 
-fn keyspace_json(keyspace: KeyspaceInfo, members: &[MemberFigures]) -> KeyspaceJson {
+fn keyspace_json(
+    keyspace: KeyspaceInfo,
+    members: &[MemberFigures],
+    cluster: &dyn ClusterView,
+) -> KeyspaceJson {
     let reads = members.iter().flat_map(|member| &member.figures.reads);
     let (hits, misses) = reads.filter(|reads| reads.keyspace == keyspace.id).fold(
         (0_u64, 0_u64),
@@ -355,6 +363,7 @@ fn keyspace_json(keyspace: KeyspaceInfo, members: &[MemberFigures]) -> KeyspaceJ
         bytes: keyspace.bytes,
         cap_bytes: keyspace.effective_cap,
         evictions: keyspace.evictions,
+        queue_evictions: cluster.queue_evictions(keyspace.id),
         refuses: keyspace.policy == Policy::NoEviction,
         hits,
         misses,

@@ -351,7 +351,8 @@ impl StateMachine {
     }
 
     /// Installs `machine` in place of the current state, which must be new or unloaded.
-    fn replace(&self, machine: Machine) {
+    fn replace(&self, mut machine: Machine) {
+        machine.reset_queue_evictions();
         let (last, clock) = (machine.last_applied(), machine.clock());
         self.shared.own_writes.replaced(last.map_or(0, |at| at.term));
         self.shared.kept_outcomes.replaced(last);

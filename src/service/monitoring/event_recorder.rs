@@ -181,6 +181,7 @@ async fn poll_counters(node: &Node, history: &History, metrics: &Metrics) {
     let mut hung_disks = BTreeSet::new();
     let mut differing = Vec::new();
     let mut evictions = Evictions::default();
+    let mut queue_evictions = Evictions { counts_from_start: true, ..Evictions::default() };
     let mut wall = WallClock::new(&**clock);
     let mut silences = Silences::default();
     loop {
@@ -236,11 +237,20 @@ async fn poll_counters(node: &Node, history: &History, metrics: &Metrics) {
         if evictions.revision != revision {
             evictions.revision = revision;
             let keyspaces = node.state().read().keyspaces();
-            for keyspace in evictions.begun(keyspaces, now) {
-                // All nodes evict the same keys, so only the leader records it.
-                if node.is_leader() {
-                    history.record(Kind::EvictionStarted { keyspace });
-                }
+            let of_queues = |keyspace: &KeyspaceInfo| KeyspaceInfo {
+                evictions: node.state().read().queue_evictions(keyspace.id),
+                ..keyspace.clone()
+            };
+            let queues = queue_evictions.begun(keyspaces.iter().map(of_queues).collect(), now);
+            let begun = evictions.begun(keyspaces, now);
+            // All nodes evict the same keys, so only the leader records it.
+            if node.is_leader() {
+                begun
+                    .into_iter()
+                    .for_each(|keyspace| history.record(Kind::EvictionStarted { keyspace }));
+                queues
+                    .into_iter()
+                    .for_each(|keyspace| history.record(Kind::QueueEvicted { keyspace }));
             }
         }
         let ahead_ms = node.peers().clock().ahead_of_wall_ms();
@@ -286,12 +296,14 @@ struct Evictions {
     revision: u64,
     /// By keyspace: the number of evicted keys, and the time of the last eviction seen.
     seen: BTreeMap<u32, (u64, Option<Duration>)>,
+    /// Whether the counts are 0 when the node starts, so that the first ones are news too.
+    counts_from_start: bool,
 }
 
 impl Evictions {
     /// The names of the keyspaces that have started to evict.
     fn begun(&mut self, keyspaces: Vec<KeyspaceInfo>, now: Duration) -> Vec<String> {
-        let is_first = self.seen.is_empty();
+        let is_first = self.seen.is_empty() && !self.counts_from_start;
         let mut seen = BTreeMap::new();
         let mut begun = Vec::new();
         for keyspace in keyspaces {

@@ -74,7 +74,12 @@ pub trait ClusterView: Administration + Messaging {
     /// bootstrap.
     fn keyspaces(&self) -> Vec<KeyspaceInfo>;
 
-    /// The same with those of other shards, whose counts are a moment old.
+    /// How many queues this node has evicted from a keyspace since it has loaded its state.
+    fn queue_evictions(&self, _keyspace: u32) -> u64 {
+        0
+    }
+
+    /// [`Self::keyspaces`] with those of other shards, whose counts are a moment old.
     fn all_keyspaces(&self) -> Vec<KeyspaceInfo> {
         let mut all = self.keyspaces();
         self.router().inspect(|router| router.add_other_keyspaces(&mut all));

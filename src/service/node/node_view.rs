@@ -264,6 +264,10 @@ impl ClusterView for NodeView {
         self.host.node().map(|node| node.state().read().keyspaces()).unwrap_or_default()
     }
 
+    fn queue_evictions(&self, keyspace: u32) -> u64 {
+        self.host.node().map_or(0, |node| node.state().read().queue_evictions(keyspace))
+    }
+
     fn scratch(&self, bytes: u64) -> Option<Scratch> {
         let log = Some(self.host.node()?.log().clone()).filter(|log| log.hung_for().is_none())?;
         let file = blocking(|| log.scratch_file(bytes)).unwrap_or_else(|error| {

@@ -35,6 +35,7 @@ NO_QUORUM = 'larder_redis_failures_total{code="MASTERDOWN",' + NODE
 USED = 'larder_keyspace_bytes{keyspace="jobs",' + NODE
 MAX_MEMORY = 'larder_keyspace_cap_bytes{keyspace="jobs",' + NODE
 EVICTS = 'larder_keyspace_evicts{keyspace="jobs",' + NODE
+QUEUES = 'larder_keyspace_queue_evictions_total{keyspace="jobs",' + NODE
 STRANGER = 'larder_peer_refused_total{reason="CLUSTER_MISMATCH",' + NODE
 DAYS_LEFT = "larder_certificate_days_left{" + NODE
 FAST_SYNCS = 'larder_log_sync_seconds_bucket{le="0.1",' + NODE
@@ -163,6 +164,7 @@ CASES = {
         noeviction({"default": 10, "1": 10}, {"3": (86, 100)}),
         ["LarderKeyspaceFillsUp"],
     ),
+    "one queue is evicted": (each(QUEUES, "0x20 1x40"), ["LarderQueuesEvicted"]),
     "a copied volume": (each(STRANGER, "0+6x60", [1]), ["LarderPeersRefused"]),
     "backups succeed": (
         {CREATED: "1x300", SUSPENDED: "0x300", DUE: "_x5 300x295", BACKED_UP: "_x6 310x294"},

@@ -7,7 +7,7 @@
 //! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
 
 use super::{Keyspace, Trees, hash, older_victim, trees::MAX_SPARED};
-use crate::{Policy, map::Record};
+use crate::{Policy, ValueType, map::Record};
 
 /// From this feature level on, the queues of a keyspace act as one, and a victim may give way to an
 /// [older one](older_victim). Below it, they take turns to give victims.
@@ -132,5 +132,10 @@ impl Keyspace {
         self.ghost.put(hash(victim.key()), self.keys());
         self.remove(victim.key());
         self.evictions += 1;
+        let may_hold_jobs = matches!(
+            victim.value_type(),
+            ValueType::List | ValueType::Stream | ValueType::SortedSet
+        );
+        self.queue_evictions += u64::from(may_hold_jobs && victim.deadline().is_none());
     }
 }

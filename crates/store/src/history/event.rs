@@ -187,6 +187,11 @@ pub enum Kind {
         /// Its name.
         keyspace: String,
     },
+    /// A keyspace began to evict lists, streams or sorted sets without a TTL.
+    QueueEvicted {
+        /// Its name.
+        keyspace: String,
+    },
     /// A keyspace begins empty, because its shard has lost its data.
     KeyspaceLost {
         /// Its name.
@@ -360,6 +365,10 @@ impl Kind {
             Self::EvictionStarted { keyspace } => {
                 format!("keyspace {keyspace} is at its cap and begins to evict keys")
             }
+            Self::QueueEvicted { keyspace } => format!(
+                "keyspace {keyspace} has evicted a list, stream or sorted set without a TTL; if it \
+                 holds jobs, run `larder keyspace set {keyspace} --policy noeviction`"
+            ),
             Self::KeyspaceLost { keyspace, partitions: Some(partitions) } => format!(
                 "partitions {partitions} of keyspace {keyspace} begin empty, because their shard \
                  has lost its data"
@@ -572,6 +581,7 @@ mod tests {
                 usable_bytes: 105 << 20,
             },
             Kind::MemberDiffers { member: member(), index: 1026, evidence: "digest".into() },
+            Kind::QueueEvicted { keyspace: "default".into() },
         ]
     }
 

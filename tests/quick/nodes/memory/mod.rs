@@ -7,6 +7,7 @@ mod huge_pages;
 mod libraries;
 mod loans;
 mod lower_limit;
+mod queues;
 mod rounding;
 
 use larder::proto::v1 as pb;
