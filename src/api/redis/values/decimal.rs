@@ -18,7 +18,11 @@ const ONE: i128 = 10_i128.pow(SCALE);
 pub(crate) fn sum(before: &[u8], delta: &[u8]) -> Result<String, Reply> {
     let parsed = |text| parse(text).ok_or_else(|| Reply::error("ERR value is not a valid float"));
     let sum = match (parsed(before)?, parsed(delta)?) {
-        (Number::Finite(before), Number::Finite(delta)) => before.checked_add(delta),
+        (Number::Finite(before, lower), Number::Finite(delta, more)) => {
+            // Rounds the sum of the further digits, half away from zero.
+            let carry = (lower + more + (lower + more).signum() * ONE / 2) / ONE;
+            before.checked_add(delta).and_then(|sum| sum.checked_add(carry))
+        }
         _ => None,
     };
     let sum = sum.ok_or_else(|| Reply::error("ERR increment would produce NaN or Infinity"))?;
@@ -26,13 +30,14 @@ pub(crate) fn sum(before: &[u8], delta: &[u8]) -> Result<String, Reply> {
 }
 
 enum Number {
-    /// In multiples of the last digit.
-    Finite(i128),
+    /// In multiples of the last digit, and then as many further digits again.
+    Finite(i128, i128),
     /// Infinite, or too large for the sum.
     Large,
 }
 
-/// Reads digits with an optional sign, point and exponent. Further digits after the point are lost.
+/// Reads digits with an optional sign, point and exponent. Digits after the 34th behind the point
+/// are lost.
 fn parse(text: &[u8]) -> Option<Number> {
     let text = std::str::from_utf8(text).ok()?;
     // The library knows the syntax. Its value shows whether the number is in reach.
@@ -50,15 +55,17 @@ fn parse(text: &[u8]) -> Option<Number> {
     let digits = whole.trim_start_matches(['-', '+']);
     // The place of the first digit, counted from the last one of the sum.
     let first = digits.len() as i64 + i64::from(exponent) + i64::from(SCALE);
-    let mut value = 0_i128;
+    let mut parts = [0_i128; 2];
     for (at, digit) in digits.bytes().chain(fraction.bytes()).enumerate() {
         let place = first - 1 - at as i64;
+        let (part, place) = if place < 0 { (1, place + i64::from(SCALE)) } else { (0, place) };
         if digit != b'0' && place >= 0 {
             let unit = 10_i128.checked_pow(u32::try_from(place).ok()?)?;
-            value += i128::from(digit - b'0') * unit;
+            parts[part] += i128::from(digit - b'0') * unit;
         }
     }
-    Some(Number::Finite(if is_negative { -value } else { value }))
+    let [value, lower] = parts.map(|part| if is_negative { -part } else { part });
+    Some(Number::Finite(value, lower))
 }
 
 fn shown(value: i128) -> String {
@@ -83,6 +90,10 @@ mod tests {
             ("9223372036854775807", "0.5", "9223372036854775807.5"),
             ("0", "1e-17", "0.00000000000000001"),
             ("0", "1e-18", "0"),
+            ("0", "6e-18", "0.00000000000000001"),
+            ("0", "-0.123456789012345678", "-0.12345678901234568"),
+            ("0.000000000000000004", "0.000000000000000004", "0.00000000000000001"),
+            ("0", "0.999999999999999999", "1"),
             ("0", ".5", "0.5"),
             ("-1.5E1", "+5.", "-10"),
             ("100", "0", "100"),
