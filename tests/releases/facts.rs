@@ -100,8 +100,9 @@ pub async fn of_node(node: &Node) -> Vec<String> {
         format!("{} keys of {} bytes", status.keys, status.bytes),
     ];
     let (_, metrics) = node.http("/metrics").await.unwrap();
-    // Reads are not stored, and releases have no metric of the policy.
-    let ignored = ["larder_keyspace_hits", "larder_keyspace_misses", "larder_keyspace_evicts"];
+    // Reads and evicted queues are not stored, and releases have no metric of the policy.
+    let ignored = ["hits", "misses", "queue_evictions", "evicts"];
+    let ignored = ignored.map(|name| format!("larder_keyspace_{name}"));
     let counts = metrics.lines().filter(|line| {
         line.starts_with("larder_keyspace_") && !ignored.iter().any(|name| line.starts_with(name))
     });

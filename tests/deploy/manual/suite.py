@@ -228,7 +228,7 @@ VALUES = {
     r"keyspace create (\{name\}|NAME)": "keyspace create {new}",
     r"\{DEFAULT_KEYSPACE_NAME\}": "default",
     r"--policy \{\}": "--policy allkeys",
-    r"\$?\{name\}|NAME": "jobs",
+    r"\$?\{(name|keyspace)\}|NAME": "jobs",
     r"\bN\b": "1",
     r"limits set --max-memory SIZE": "limits set --max-memory 256MiB",
     r"SIZE": "16MiB",
