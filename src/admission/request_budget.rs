@@ -71,8 +71,9 @@ pub struct RequestBudget {
 
 /// Memory for a request, until it is dropped.
 pub struct RequestMemory {
-    /// The permits of the address's share, and of the node's budget.
-    parts: [OwnedSemaphorePermit; 2],
+    /// The permits of the address's share, and of the node's budget. Boxed, to keep an idle
+    /// connection small.
+    parts: Box<[OwnedSemaphorePermit; 2]>,
     /// The permit of the reserve, if the request uses that instead. `parts` are then empty.
     reserved: Option<OwnedSemaphorePermit>,
     overdraft: Option<OwnedSemaphorePermit>,
@@ -106,8 +107,12 @@ impl RequestMemory {
                 memory.reserved = None;
             }
             None => {
-                *memory =
-                    Some(Self { parts, reserved: None, overdraft: None, _held: to.hold_request() })
+                *memory = Some(Self {
+                    parts: parts.into(),
+                    reserved: None,
+                    overdraft: None,
+                    _held: to.hold_request(),
+                })
             }
         }
     }
@@ -201,7 +206,12 @@ impl RequestBudget {
         connection: &Arc<Connection>,
     ) -> Option<RequestMemory> {
         let (parts, _held) = (self.try_take(None, 0, connection)?, connection.hold_request());
-        Some(RequestMemory { parts, reserved: Some(reserved), overdraft: None, _held })
+        Some(RequestMemory {
+            parts: parts.into(),
+            reserved: Some(reserved),
+            overdraft: None,
+            _held,
+        })
     }
 
     /// Waits until `memory` is enough for a request of this size.

@@ -71,7 +71,7 @@ fn client(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
                     return Err(Reply::Error(format!("ERR Unrecognized option '{option}'")));
                 }
             };
-            client.library[place] = checked_name(&arguments[3])?;
+            client.library.get_or_insert_default()[place] = checked_name(&arguments[3])?;
             Ok(Reply::OK)
         }
         "info" => {

@@ -50,8 +50,8 @@ pub(crate) struct Client {
     pub(crate) peer: Arc<ClientHandle>,
     pub(crate) port: Port,
     pub(crate) name: Bytes,
-    /// The name and the version of its library.
-    pub(crate) library: [Bytes; 2],
+    /// The name and the version of its library. Boxed, to keep an idle connection small.
+    pub(crate) library: Option<Box<[Bytes; 2]>>,
     pub(crate) version: Version,
     /// The number of its database.
     pub(crate) database: u32,
@@ -154,7 +154,7 @@ impl Client {
             connection,
             port,
             name: Bytes::new(),
-            library: Default::default(),
+            library: None,
             version: Version::default(),
             database: 0,
             transactions: Transactions::default(),
@@ -222,7 +222,7 @@ impl Client {
         self.peer.set_profile(Profile {
             role: self.role(),
             name: self.name.clone(),
-            library: self.library.clone(),
+            library: self.library.as_deref().cloned().unwrap_or_default(),
             version: self.version,
             database: self.database,
             command,
@@ -462,7 +462,7 @@ impl Client {
             port: _,
             libraries: _,
             name,
-            library: [library, library_version],
+            library,
             version: _,
             database: _,
             transactions,
@@ -488,8 +488,7 @@ impl Client {
             reservation: _,
         } = self;
         name.len()
-            + library.len()
-            + library_version.len()
+            + library.as_deref().map_or(0, |[name, version]| name.len() + version.len())
             + transactions.kept_bytes()
             + subscriber.as_deref().map_or(0, Subscriber::kept_bytes)
             + caching.as_deref().map_or(0, Caching::kept_bytes)
