@@ -83,7 +83,7 @@ def valkey() -> str:
 
 
 def compare(options: argparse.Namespace) -> None:
-    command = [ROOT / "benches/compare/run", "--docs", "--larder", options.larder]
+    command: list[str | Path] = [ROOT / "benches/compare/run", "--docs", "--larder", options.larder]
     command += ["--plain"] if options.plain else []
     for flag in ("driver", "rounds", "seconds", "cache-mib"):
         if value := getattr(options, flag.replace("-", "_")):

@@ -8,11 +8,15 @@ use std::{
 
 use tokio::time::Instant;
 
+use crate::planted::{self, Bug};
+
 /// No attempt of a write begins with less time left, or with less than a fifth of its request's.
 /// Its outcome would stay unknown, and so would a refusal that arrives too late.
 const COMMIT_TIME: Duration = Duration::from_millis(400);
-/// How long a pop that was sent waits for its outcome.
-const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the client of a pop that was sent waits for its outcome.
+pub const POP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Its node waits for as long as the pop may still be applied, so that the job can go back.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// What a request carries besides its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +37,8 @@ pub struct Ctx {
     /// Whether the write puts back elements that a blocking pop has taken. They were stored before,
     /// so the cluster's current value limit does not apply.
     pub puts_back: bool,
+    /// For the write of a restore, the bytes of stream metadata by which it may exceed the cap.
+    pub restored_metadata: u32,
     /// Set if the write must not overtake this node's earlier in-order writes on its way to the
     /// leader. The number estimates the most bytes of its answer.
     pub in_order: Option<u32>,
@@ -52,6 +58,7 @@ impl Ctx {
             from: None,
             takes_large_values: true,
             puts_back: false,
+            restored_metadata: 0,
             in_order: None,
         }
     }
@@ -82,7 +89,8 @@ impl Ctx {
         let now = Instant::now();
         let (due, begin_by) =
             (now + self.timeout, now + self.timeout.saturating_sub(self.commit_time()));
-        let end = if self.pops { due.max(now + OUTCOME_TIMEOUT) } else { due };
+        let waits = self.pops && !planted::has(Bug::AbandonedPop);
+        let end = if waits { due.max(now + OUTCOME_TIMEOUT) } else { due };
         WriteDeadline { begin_by, due, end }
     }
 }

@@ -26,11 +26,11 @@
 //!
 //! | crate | modules | depends on |
 //! |---|---|---|
-//! | `crates/terms` | what the client and the state share: conditions, policies, hash slots | |
-//! | `clients/rust` | `client`, `text` | `terms` |
-//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `terms`; in the server also the client |
+//! | `crates/terms` | what client and server share: conditions, policies, hash slots, events | |
+//! | `clients/rust` | `client`, `text` | `terms`; in the server also `base` |
+//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `terms` |
 //! | `crates/state` | `state`, `backup` | `base` |
-//! | `crates/store` | `store`, `history` | `base`, the client |
+//! | `crates/store` | `store`, `history` | `base` |
 
 // `println!` panics once its reader has gone, as `head` does.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

@@ -4,7 +4,7 @@
 
 pub mod parts;
 
-pub use larder_client::terms::LARGE_VALUES_HEADER;
+pub use larder_client::terms::{LARGE_VALUES_HEADER, RESTORED_METADATA_HEADER};
 pub use larder_client::{details::Details, proto::Unary};
 
 /// The client API, `larder.v1`.

@@ -523,6 +523,7 @@ impl Server {
             metrics,
             history: history.clone(),
             placement,
+            pubsub: view.pubsub().clone(),
             booted_before,
             recovery_asked,
         };

@@ -2,6 +2,26 @@
 //!
 //! None changes a result. The hidden flag `serve --routes-off` switches them off, so that a test
 //! can force each route, and a benchmark can measure what each one gains.
+//!
+//! # Measured gains
+//! Each figure is the ratio of the median rates with the shortcut on and off, or of the median
+//! latencies where the load says so. Two clusters of three nodes shared 2 cores, and got the load
+//! in alternating slices. The columns are round trips between the nodes.
+//!
+//! | name | load | 0 ms | 2 ms | 20 ms |
+//! |---|---|---:|---:|---:|
+//! | `log` | 48 clients, plain `MULTI` | 1.40 | 1.10 | 1.02 |
+//! | `batch` | 9 clients, a script on one key | 7.6 | 14 | 15 |
+//! | `local_batch` | the same in `MULTI` with `PUBLISH` | 3.0 | 3.2 | 3.7 |
+//! | `cached_call` | 12 clients, `FCALL` | 1.39 | 1.47 | 1.61 |
+//! | `held` | 12 pipelines of `GET`, `SET`, `EVAL` | not used | 1.80 | 1.80 |
+//! | `pipelined_exec` | 12 pipelines of a `MULTI` that pops, and `SET` | 1.56 | 1.75 | 1.77 |
+//! | `turns` | 9 scripts beside 9 `INCR` on one key | 1.17 | 1.62 | 1.79 |
+//! | `overlap` | 24 scripts on one key | 0.98 | 1.26 | 1.40 |
+//! | `retry_queue` | 24 scripts of 10 ms on one key | 1.45 | 1.67 | 1.39 |
+//! | `key_locks` | a script of 10 ms beside 3 `INCR` | 2.4 | 2.1 | 2.4 |
+//! | `early_pops` | median latency from a script's push to `BLPOP` | 1.04 | 0.54 | 0.40 |
+//! | `lanes` | median latency of cheap scripts beside 128 of 0.5 ms | 0.41 | 0.43 | 0.50 |
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 

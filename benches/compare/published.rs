@@ -1,4 +1,4 @@
-//! Writes the results into the repository: the tables of docs/benchmarks.md, and the chart and the
+//! Writes the results into the repository: the tables and the chart of docs/benchmarks.md, and the
 //! summary of the README.
 
 use std::{fmt::Write as _, path::Path};
@@ -18,7 +18,7 @@ use super::{
 /// The beginning of the name of each use's row.
 const USE: &str = "use-";
 
-/// What the README's chart shows below the uses: rows, and the systems that they compare with.
+/// What the chart shows below the uses: rows, and the systems that they compare with.
 const CHARTED: [(&str, &[System]); 7] = [
     ("redis-mixed", &[System::Valkey, System::Memory]),
     ("redis-set", &[System::Valkey, System::Memory]),
@@ -29,7 +29,19 @@ const CHARTED: [(&str, &[System]); 7] = [
     ("get", &[System::Etcd]),
 ];
 
-/// The clients of every row in that chart.
+/// The lines of the README's table: the protocol, the workload, its row, and the other system.
+const HEADLINES: [(&str, &str, &str, System); 8] = [
+    ("gRPC", "reads", "get", System::Etcd),
+    ("gRPC", "writes", "set", System::Etcd),
+    ("Redis", "`GET`", "redis-get", System::Valkey),
+    ("Redis", "`SET`", "redis-set", System::Valkey),
+    ("Redis", "90 % `GET`, 10 % `SET`", "redis-mixed", System::Valkey),
+    ("Redis", "`EVAL`, pipelined", "redis-eval-32", System::Valkey),
+    ("Redis", "`GET`", "redis-get", System::Memory),
+    ("Redis", "`SET`", "redis-set", System::Memory),
+];
+
+/// The clients of every row in that chart and that table.
 const CHARTED_CLIENTS: usize = 64;
 
 /// The first line below that chart's title.
@@ -112,12 +124,15 @@ fn table<'a>(rows: impl Iterator<Item = &'a Measured>, rates: &[&Entry]) -> Tabl
     table
 }
 
-/// The bars of the README's chart, from the top.
+/// The comparison of one row with one system, at [`CHARTED_CLIENTS`].
+fn find<'a>(rates: &[&'a Entry], name: &str, peer: System) -> Option<&'a Entry> {
+    let wanted = (name, CHARTED_CLIENTS, peer.name());
+    rates.iter().find(|it| (&*it.name, it.clients, &*it.peer_name) == wanted).copied()
+}
+
+/// The bars of the chart, from the top.
 fn charted(rates: &[&Entry]) -> Vec<Entry> {
-    let find = |name: &str, peer: System| {
-        let wanted = (name, CHARTED_CLIENTS, peer.name());
-        rates.iter().find(|it| (&*it.name, it.clients, &*it.peer_name) == wanted).copied()
-    };
+    let find = |name: &str, peer: System| find(rates, name, peer);
     let mut bars = Vec::new();
     for use_row in uses(rates, System::Memory).map(|entry| &entry.name) {
         bars.extend(find(use_row, System::Valkey));
@@ -135,8 +150,22 @@ fn uses<'a>(rates: &[&'a Entry], peer: System) -> impl Iterator<Item = &'a Entry
     rates.iter().copied().filter(move |it| it.name.starts_with(USE) && it.peer_name == peer.name())
 }
 
-/// The README's sentences about the chart.
+/// The README's table of headline figures, and its sentences about the uses.
 fn summary(rates: &[&Entry]) -> String {
+    let mut lines = vec![
+        "| protocol | workload | Larder, ops/s | compared with | its ops/s | ratio |".to_owned(),
+        "|---|---|---:|---|---:|---:|".to_owned(),
+    ];
+    for (protocol, workload, name, peer) in HEADLINES {
+        let Some(entry) = find(rates, name, peer) else { continue };
+        lines.push(format!(
+            "| {protocol} | {workload} | {:.0} | {} | {:.0} | {:.2} |",
+            entry.larder,
+            ratio::system_label(peer.name()),
+            entry.peer,
+            entry.ratio,
+        ));
+    }
     let range = |peer, in_zones| {
         let chosen = uses(rates, peer).filter(|entry| entry.name.ends_with(IN_ZONES) == in_zones);
         let (low, high) = chosen.fold((f64::INFINITY, 0.0_f64), |(low, high), entry| {
@@ -144,22 +173,17 @@ fn summary(rates: &[&Entry]) -> String {
         });
         format!("{low:.2} to {high:.2}")
     };
-    let mixed = |peer: System| {
-        let found = rates.iter().find(|it| it.name == "redis-mixed" && it.peer_name == peer.name());
-        found.map_or(f64::NAN, |entry| entry.ratio)
-    };
     format!(
         "\
-With clients at all nodes, as behind the chart's Service, a cache with 90 % reads has {:.2} times
-the throughput of three Valkeys that wait for a quorum's disks, and {:.2} times that of one Redis
-without persistence. Sessions, rate limits, locks and job queues have {} times the
-throughput of the Valkeys, or {} times with {} ms between the nodes, and {}
-times that of Redis.",
-        mixed(System::Valkey),
-        mixed(System::Memory),
+{}
+
+Web sessions, rate limits, locks and job queues reach {} times the throughput of Valkey,
+and {} times that of Redis. With {} ms between the nodes, they reach {} times
+that of Valkey.",
+        lines.join("\n"),
         range(System::Valkey, false),
-        range(System::Valkey, true),
-        ZONE_ROUND_TRIP.as_millis(),
         range(System::Memory, false),
+        ZONE_ROUND_TRIP.as_millis(),
+        range(System::Valkey, true),
     )
 }

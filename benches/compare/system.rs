@@ -500,8 +500,7 @@ fn ports(nodes: usize, round_trip: Option<Duration>) -> std::io::Result<(Vec<Por
     let addresses =
         listeners.iter().map(TcpListener::local_addr).collect::<std::io::Result<Vec<_>>>()?;
     let (mut ports, mut proxies) = (Vec::new(), Vec::new());
-    for four in addresses.chunks_exact(4) {
-        let (client, peer, http, redis) = (four[0], four[1], four[2], four[3]);
+    for &[client, peer, http, redis] in addresses.as_chunks().0 {
         let proxy = round_trip.map(|round_trip| Proxy::start(peer, round_trip)).transpose()?;
         let advertised = proxy.as_ref().map_or(peer, |proxy| proxy.address);
         ports.push(Ports { client, peer, advertised, http, redis });

@@ -418,7 +418,7 @@ def main():
         subprocess.run(["cargo", "build", "--release", "--locked"], cwd=ROOT, check=True)
         binary = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "release" / "larder"
     OUT.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["cc", "-O2", "-o", OUT / "load", HERE / "load.c"], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-O2", "-o", OUT / "load", HERE / "load.c"], check=True)
     for number in (signal.SIGALRM, signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, interrupt)
     signal.alarm(options.minutes * 60)

@@ -783,6 +783,9 @@ pub struct Words {
     pub from: u64,
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub words: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Only for published messages. As in PublishRequest of larder.raft.v1.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub tags: ::prost::bytes::Bytes,
 }
 impl ::prost::Name for Words {
     const NAME: &'static str = "Words";

@@ -1067,6 +1067,21 @@ pub struct PublishRequest {
     /// In the order in which they were published.
     #[prost(message, repeated, tag = "2")]
     pub messages: ::prost::alloc::vec::Vec<Published>,
+    /// For each run of messages with consecutive numbers, six little-endian numbers of 8 bytes: the
+    /// source, number and part of the first message, the shard and term of the leader that has relayed
+    /// them, and their count. Releases before 0.7 send none.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub tags: ::prost::bytes::Bytes,
+    /// Whether the receiver, as the leader, must put the messages in order and relay them to all
+    /// nodes. From feature level 7.
+    #[prost(bool, tag = "4")]
+    pub for_leader: bool,
+    /// With for_leader: the transaction whose deferred messages these are. 0 for plain messages.
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
+    /// With a revision: the size of the messages in the next call. 0 after the last one.
+    #[prost(uint64, tag = "6")]
+    pub next_bytes: u64,
 }
 impl ::prost::Name for PublishRequest {
     const NAME: &'static str = "PublishRequest";
@@ -1303,6 +1318,7 @@ pub mod peer_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -1840,6 +1856,7 @@ pub mod peer_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.

@@ -2,19 +2,19 @@
 
 use std::ops::{Deref, Range};
 
-use super::budget::{self, STEP_BYTES};
+use super::quota::{self, STEP_BYTES};
 use crate::state::{Elements, Score};
 
 /// A frozen copy of a key's elements. Each element that a request visits is a checkpoint of its
-/// [`budget`], so a loop over elements is bounded without any code of its own.
+/// [`quota`], so a loop over elements is bounded without any code of its own.
 ///
 /// An iterator ends early if the request must end. The request's result is then discarded, but code
-/// that keeps something beyond the request must call [`budget::check`] first.
+/// that keeps something beyond the request must call [`quota::check`] first.
 #[derive(Debug, Clone)]
 pub struct Collection(Elements);
 
 fn may_visit(element: &[u8]) -> bool {
-    budget::step(1 + element.len() / STEP_BYTES).is_ok()
+    quota::step(1 + element.len() / STEP_BYTES).is_ok()
 }
 
 impl Collection {

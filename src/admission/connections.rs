@@ -19,7 +19,8 @@
 //! # Terms
 //! - A connection that *ends* finishes its requests in progress. One that is *cut off* closes at
 //!   once.
-//! - A *turn* is the time in which the node waits for a client to read a reply or finish a request.
+//! - A *client wait* is the time in which the node waits for a client to read a reply or finish a
+//!   request.
 //! - An *activity number* is a logical time: a counter that rises whenever any client is active.
 //! - A *link* is a connection from a node of another shard.
 
@@ -41,6 +42,7 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    task::Poll,
     time::Duration,
 };
 
@@ -65,7 +67,7 @@ pub use self::{
     budget::Loan,
     files::FileShare,
     footprint::Footprint,
-    stalls::{ClientsTurn, HeldReply, HeldRequest, Shortage},
+    stalls::{ClientWait, HeldReply, HeldRequest, Shortage},
 };
 use super::EventLoop;
 use crate::memory::{Level, SocketCharge};
@@ -120,8 +122,8 @@ pub(crate) struct Connections {
     footprint: Option<Footprint>,
     open: Mutex<Open>,
     group: Arc<GroupState>,
-    /// The number of all [`Connection::turns`].
-    turns: AtomicUsize,
+    /// The number of all [`Connection::waits`].
+    waits: AtomicUsize,
     /// The number of open connections that were asked to end.
     ending: AtomicUsize,
     /// The number of open connections whose buffers have [`grown`].
@@ -175,6 +177,8 @@ pub struct Connection {
     is_link: AtomicBool,
     /// Whether the reason for its end was logged.
     is_logged: AtomicBool,
+    /// See [`Self::defer_cut`].
+    defers_cut: AtomicBool,
     /// Cancelled when it must end at once.
     cut: CancellationToken,
     /// Cancelled when it has reached its maximum age. Few connections need it.
@@ -190,15 +194,15 @@ pub struct Connection {
     last_activity: AtomicU64,
     /// The activity number at which the socket last moved enough bytes to count as progress.
     last_progress: AtomicU64,
-    /// The activity number at which each open [`ClientsTurn`] began.
-    turns: Mutex<BTreeSet<u64>>,
+    /// The activity number at which each open [`ClientWait`] began.
+    waits: Mutex<BTreeSet<u64>>,
     /// The bytes that its socket has moved.
     transferred: AtomicUsize,
     /// The number of its [`HeldRequest`]s.
     held_requests: AtomicUsize,
     /// The number of its [`HeldReply`]s.
     held_replies: AtomicUsize,
-    /// How many of its turns wait for the rest of a request. The others wait for a read.
+    /// How many of its client waits are for the rest of a request. The others are for a read.
     unfinished: AtomicUsize,
     /// The bytes of its loans.
     borrowed: AtomicUsize,
@@ -244,7 +248,7 @@ impl Connections {
             footprint,
             open: Mutex::default(),
             group: Arc::clone(&group.0),
-            turns: AtomicUsize::new(0),
+            waits: AtomicUsize::new(0),
             ending: AtomicUsize::new(0),
             grown: AtomicUsize::new(0),
             declining_tls: AtomicUsize::new(0),
@@ -281,6 +285,7 @@ impl Connections {
             is_ending: AtomicBool::new(false),
             is_link: AtomicBool::new(false),
             is_logged: AtomicBool::new(false),
+            defers_cut: AtomicBool::new(false),
             cut: CancellationToken::new(),
             aged: OnceLock::new(),
             streams: AtomicUsize::new(0),
@@ -288,7 +293,7 @@ impl Connections {
             place: Standing::default(),
             wrong_tokens: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
-            turns: Mutex::default(),
+            waits: Mutex::default(),
             last_activity: AtomicU64::new(self.group.next()),
             last_progress: AtomicU64::new(0),
             transferred: AtomicUsize::new(0),
@@ -449,7 +454,7 @@ impl Connection {
             self.port.group.spent.notified().await;
             crate::memory::exhaustion().await;
             // A client that only waits for the node stays until memory is critical.
-            while self.turns.lock().is_empty()
+            while self.waits.lock().is_empty()
                 && !self.has_backlog()
                 && crate::memory::has_room_for(0)
             {
@@ -492,6 +497,32 @@ impl Connection {
     /// Returns when the connection must close at once.
     pub(crate) async fn cut(&self) {
         self.cut.cancelled().await;
+    }
+
+    /// Whether the connection must close at once.
+    pub(crate) fn is_cut(&self) -> bool {
+        self.cut.is_cancelled()
+    }
+
+    /// While this is set, the port does not drop the connection's work, because that would lose a
+    /// popped job. The protocol must then heed [`Self::cut`] itself.
+    pub(crate) fn defer_cut(&self, defers: bool) {
+        self.defers_cut.store(defers, Relaxed);
+    }
+
+    /// See [`Self::defer_cut`].
+    pub(crate) fn defers_cut(&self) -> bool {
+        self.defers_cut.load(Relaxed)
+    }
+
+    /// Returns once the port may drop the work of a connection that is cut off. Must be polled
+    /// after that work, in its task.
+    pub(crate) async fn may_drop(&self) {
+        let poll = || if self.defers_cut() { Poll::Pending } else { Poll::Ready(()) };
+        tokio::select! {
+            () = std::future::poll_fn(|_| poll()) => {}
+            () = self.port_closed() => {}
+        }
     }
 
     /// Whether the whole port closes.
@@ -538,7 +569,7 @@ pub struct InProgress(Arc<Connection>);
 impl InProgress {
     /// The same data, which counts as unread until it is written to the socket.
     pub(crate) fn unread(&self, data: Bytes) -> Bytes {
-        Bytes::from_owner(Unread { data, _turn: self.0.wait() })
+        Bytes::from_owner(Unread { data, _wait: self.0.wait() })
     }
 }
 
@@ -569,10 +600,10 @@ impl Drop for StreamPlace {
     }
 }
 
-/// Data for the client, which counts as a turn until it is dropped.
+/// Data for the client, which counts as a client wait until it is dropped.
 struct Unread {
     data: Bytes,
-    _turn: ClientsTurn,
+    _wait: ClientWait,
 }
 
 impl AsRef<[u8]> for Unread {
@@ -685,7 +716,7 @@ mod tests {
         let port = port(9);
         let [idle, reader, still, trickler] = [1, 2, 3, 4].map(|last| port.open(from(last)));
         let _part = still.request().unread(Bytes::from_static(b"answer")).slice(3..);
-        let _turns = [reader.wait(), trickler.wait()];
+        let _waits = [reader.wait(), trickler.wait()];
         look(1, Shortage::Replies, &reader).await;
         tokio::time::advance(1000 * LOOK_INTERVAL).await;
         look(STALL_LOOKS - 1, Shortage::Replies, &reader).await;
@@ -693,7 +724,7 @@ mod tests {
         trickler.record_transfer(1);
         look(STALL_LOOKS, Shortage::Replies, &reader).await;
         assert_eq!(cut([&idle, &reader, &still, &trickler]), [false, false, true, true]);
-        look(TURN_LOOKS, Shortage::Replies, &reader).await;
+        look(WAIT_LOOKS, Shortage::Replies, &reader).await;
         assert_eq!(cut([&idle, &reader]), [false, true], "it reads only its other streams");
     }
 
@@ -703,7 +734,7 @@ mod tests {
         let [one, other] = [(); 2].map(|()| Connections::new(9, None, &group));
         let [stalled, paused, running] = [1; 3].map(|last| one.open(from(last)));
         let waiting = other.open(from(2));
-        let _turns = [stalled.wait(), paused.wait()];
+        let _waits = [stalled.wait(), paused.wait()];
         let _held = [stalled.hold_request(), running.hold_request()];
         look(2 * REQUEST_LOOKS, Shortage::Requests(Some(from(2).ip())), &waiting).await;
         assert_eq!(cut([&stalled]), [false], "it has another address");
@@ -715,7 +746,7 @@ mod tests {
     async fn replies_close_the_holder_of_their_memory_first() {
         let port = port(9);
         let [earlier, holder, waiting] = [1, 2, 3].map(|last| port.open(from(last)));
-        let (_turns, _held) = ([earlier.wait(), holder.wait()], holder.hold_reply());
+        let (_waits, _held) = ([earlier.wait(), holder.wait()], holder.hold_reply());
         look(STALL_LOOKS + 1, Shortage::Replies, &waiting).await;
         assert_eq!(cut([&earlier, &holder]), [false, true]);
     }
@@ -725,7 +756,7 @@ mod tests {
         const WAITERS: usize = 4000;
         let port = port(9);
         let [stalled, waiting] = [1, 2].map(|last| port.open(from(last)));
-        let (_turn, begun, polls) = (stalled.wait(), Instant::now(), AtomicUsize::new(0));
+        let (_wait, begun, polls) = (stalled.wait(), Instant::now(), AtomicUsize::new(0));
         let waiters = (0..WAITERS).map(|_| {
             let (mut waiter, polls) = (Box::pin(waiting.make_room(Shortage::Replies)), &polls);
             std::future::poll_fn(move |cx| {
@@ -746,7 +777,7 @@ mod tests {
     async fn unread_answers_are_limited() {
         let port = port(9);
         let (greedy, honest) = (port.open(from(1)), port.open(from(2)));
-        let unread: Vec<_> = (0..MAX_TURNS).map(|_| greedy.wait()).collect();
+        let unread: Vec<_> = (0..MAX_WAITS).map(|_| greedy.wait()).collect();
         for _ in 0..=STALL_LOOKS {
             assert_eq!(cut([&greedy]), [false]);
             drop(honest.wait());
@@ -754,7 +785,7 @@ mod tests {
         }
         assert_eq!(cut([&greedy, &honest]), [true, false]);
         drop(unread);
-        assert_eq!(port.turns.load(Relaxed), 0);
+        assert_eq!(port.waits.load(Relaxed), 0);
     }
 
     #[test]
@@ -784,7 +815,7 @@ mod tests {
         let [link, other] = [1, 2].map(|last| port.open(from(last)));
         link.mark_as_link();
         let _backlog = link.wait();
-        look(2 * TURN_LOOKS, Shortage::Replies, &link).await;
+        look(2 * WAIT_LOOKS, Shortage::Replies, &link).await;
         assert_eq!(cut([&link]), [false]);
         look(STALL_LOOKS, Shortage::Replies, &other).await;
         assert_eq!(cut([&link]), [true]);

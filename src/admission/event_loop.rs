@@ -16,8 +16,8 @@
 //! `current_thread` runtime cannot change its thread, so each such place would need an `await`.
 //!
 //! # Invariants
-//! - Raft waits for guests at most for one turn of `load`, and one more poll. A lock that is held
-//!   across [`blocking`] is a [`LongMutex`].
+//! - Raft waits for guests at most for one iteration of `load`, and one more poll. A lock that is
+//!   held across [`blocking`] is a [`LongMutex`].
 //! - A guest is polled in the context of the pool, which gets its timers and whatever it spawns.
 //!   Only [`spawn`] puts a task on the loop, as another guest. So no work of a client becomes a
 //!   task of the loop that cannot leave.
@@ -81,7 +81,7 @@ impl EventLoop {
                 let (pool, load) = of_threads.clone();
                 OWNER.with(|owner| drop(owner.set(Self { own: Handle::current(), pool, load })));
             })
-            .on_thread_park(move || parking.end_turn())
+            .on_thread_park(move || parking.end_iteration())
             .build()?;
         Ok((Self { own: runtime.handle().clone(), pool, load }, runtime))
     }

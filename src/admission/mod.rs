@@ -38,8 +38,8 @@ mod work;
 
 pub use collection::Collection;
 pub use connections::{
-    AddressPlace, ClientsTurn, Connection, FileShare, Footprint, HeldReply, HeldRequest,
-    InProgress, Loan, PortGroup, Shortage, StreamPlace, socket,
+    AddressPlace, ClientWait, Connection, FileShare, Footprint, HeldReply, HeldRequest, InProgress,
+    Loan, PortGroup, Shortage, StreamPlace, socket,
 };
 pub(crate) use connections::{Connections, ReceiveQueues};
 pub use event_loop::EventLoop;
@@ -52,7 +52,6 @@ pub use request_budget::{REQUEST_PATIENCE, RequestBudget, RequestMemory};
 pub use response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
 pub use soft_limit::SoftLimit;
 pub use work::{
-    ITEM_BYTES, Presence, ThreadTime, WorkBudget, WorkPool, budget, is_large, offload,
-    offload_polls,
+    ITEM_BYTES, Presence, ThreadTime, WorkPool, WorkQuota, is_large, offload, offload_polls, quota,
 };
 pub(crate) use work::{run_with_restarts, too_long};

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    ClientsTurn, Connection, HeldRequest, Shortage,
+    ClientWait, Connection, HeldRequest, Shortage,
     request_budget::{REQUEST_PATIENCE, Waiting},
 };
 use crate::observe::step;
@@ -34,8 +34,8 @@ const POLL: Duration = Duration::from_millis(250);
 /// A wait fails once this many overdrafts have been abandoned during it. More stalled clients are
 /// probably ahead in the queue.
 const MAX_ABANDONED: usize = 3;
-/// A client has limited time for one turn: a wait of the node for its data. Each time its
-/// transaction has grown by this many bytes, a new turn begins.
+/// A client has limited time to end one wait of the node for its data. Each time its
+/// transaction has grown by this many bytes, a new wait begins.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// The open transactions that wait for memory.
@@ -110,7 +110,7 @@ impl OverdraftQueue {
 pub(super) struct Overdraft {
     _permit: OwnedSemaphorePermit,
     /// Set while the client must send the rest of its transaction.
-    unfinished: Option<ClientsTurn>,
+    unfinished: Option<ClientWait>,
     _held: HeldRequest,
     abandoned: Arc<AtomicUsize>,
 }
@@ -119,14 +119,14 @@ impl Overdraft {
     /// Notes that the transaction grows from one size to another.
     pub(super) fn record_growth(&mut self, from: usize, to: usize, connection: &Arc<Connection>) {
         if from / MESSAGE_BYTES < to / MESSAGE_BYTES {
-            self.renew_turn(connection);
+            self.renew_wait(connection);
         }
     }
 
     /// Notes that the client has not stalled so far: it makes progress, or waits for the node.
-    pub(super) fn renew_turn(&mut self, connection: &Arc<Connection>) {
-        if let Some(turn) = &mut self.unfinished {
-            *turn = connection.wait();
+    pub(super) fn renew_wait(&mut self, connection: &Arc<Connection>) {
+        if let Some(wait) = &mut self.unfinished {
+            *wait = connection.wait();
         }
     }
 

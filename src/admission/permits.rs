@@ -315,7 +315,7 @@ impl Admission {
     pub fn counted_reply_bytes(bytes: usize, connection: &Connection) -> Option<usize> {
         let counts = bytes >= SMALL_BYTES
             || bytes * connection.unread_replies() >= SMALL_BYTES
-                && !memory::has_room_for(connection.port_turns() as u64 * RUNNING_BYTES);
+                && !memory::has_room_for(connection.port_waits() as u64 * RUNNING_BYTES);
         counts.then_some(bytes.max(SMALL_BYTES))
     }
 
@@ -449,7 +449,7 @@ impl Admission {
         let deadline = Instant::now() + Ctx::DEFAULT_TIMEOUT + transfer_time(bytes);
         let mut fits = self.try_keep_transaction(kept, bytes, connection);
         while !fits && Instant::now() < deadline {
-            kept.overdraft.iter_mut().for_each(|overdraft| overdraft.renew_turn(connection));
+            kept.overdraft.iter_mut().for_each(|overdraft| overdraft.renew_wait(connection));
             sleep(memory::POLL).await;
             fits = self.try_keep_transaction(kept, bytes, connection);
         }

@@ -9,6 +9,10 @@
 //! Smaller requests may instead use a separate *reserve*, which large ones cannot take. So a slow
 //! upload of a large value does not delay them.
 //!
+//! A request waits for half of a unary call's deadline, or else up to 60 s, and is then refused.
+//! Beyond 256 waiting requests, it may be refused at once. gRPC announces the size of a request.
+//! For Redis, the node estimates it from the first arguments.
+//!
 //! # Invariants
 //! - One request can always finish. One request at a time that outgrows its permit may exceed the
 //!   budget (the *overdraft*). So requests that hold memory never wait for each other.

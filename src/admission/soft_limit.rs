@@ -4,6 +4,15 @@
 //! refused: the caller adds its bytes, and drops data while the limit is exceeded. Data that
 //! clients must not lose has a [`Permit`](crate::admission::Permit) or a
 //! [`ResponsePermit`](crate::admission::ResponsePermit) instead.
+//!
+//! | data | limit | beyond it |
+//! |---|---|---|
+//! | unread Pub/Sub messages | 1/2 of `answer_bytes` | the subscriber with the most is disconnected |
+//! | tracked keys, some 200 bytes each | 1/2 of `answer_bytes` | the node invalidates keys early |
+//! | unread invalidations | 1/8 of `answer_bytes` | the client is told to flush its cache |
+//!
+//! Messages and tracked keys may exceed their limit by as much as the node could lend. Unless
+//! memory is short, a burst of messages may also take 1/16 of the memory limit.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

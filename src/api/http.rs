@@ -235,6 +235,9 @@ fn refresh(metrics: &Metrics, status: &Status) {
     metrics.state.over_cap_bytes.set(status.over_cap_bytes);
     metrics.state.differing_members.set(status.differing_members);
     metrics.disk_bytes.set(status.disk_bytes);
+    metrics.disk_free_bytes.set(status.disk_free_bytes);
+    metrics.disk_headroom_bytes.set(status.disk_headroom_bytes);
+    metrics.disk_refusals.inner().store(status.disk_refusals, std::sync::atomic::Ordering::Relaxed);
     metrics.memory_resident_bytes.set(crate::observe::resident_bytes().unwrap_or(0));
     metrics.memory_limit_bytes.set(crate::memory::watermarks().map_or(0, |marks| marks.limit));
     // This counter stores the bits of an `f64`, and has no setter.

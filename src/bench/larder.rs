@@ -14,7 +14,7 @@ use tonic::Code;
 use super::{
     ErrorKind, GrpcConnection, GrpcMethod, GrpcStream, Operation, Other, Pipe, Routed, Routes,
     Target,
-    leader::{self, LeaderFinder, LeaderTracker},
+    leader::{self, LeaderFinder, Tracker},
     session::{Session, Write},
     workload::{CACHE_TTL_MS, LOCK_TTL_MS, WINDOW_MS},
 };
@@ -35,6 +35,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long the first call for a lock waits. That call returns a token at once, with which a client
 /// that gives up can leave the lock's queue.
 const FIRST_WAIT_MS: i64 = 1;
+
+/// A fill lease whose reply is lost in a failover blocks its key this long. The load has no loader,
+/// so it needs less than the libraries' default.
+const FILL_LEASE_MS: i64 = 1000;
 
 /// How fresh reads must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +97,8 @@ pub struct Connected {
 
 /// Senders whose writes are applied exactly once, with a session for each connection.
 ///
-/// A write is sent again until its outcome is known, or its time limit has passed.
+/// As in the libraries, a call is sent again until its outcome is known or its time limit has
+/// passed, and a miss of the workload `cache` takes a fill lease.
 #[derive(Debug)]
 pub struct Sessions {
     /// One sender for each connection.
@@ -159,8 +164,8 @@ pub struct ShardTarget {
     connection: GrpcConnection,
     messages: Messages,
     methods: Arc<Methods>,
-    /// Keeps the connection on the leader; `None` if it stays on its node.
-    tracker: Option<Arc<LeaderTracker>>,
+    /// Keeps the connection on the leader, or on a node that is ready.
+    tracker: Arc<Tracker>,
     session: Option<Arc<Session>>,
 }
 
@@ -292,7 +297,10 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
             let address = endpoint.to_string();
             connections.push(GrpcConnection::open_with(&address, keys, options.timeout).await?);
         }
-        let tracker = finder.map(|finder| Arc::new(finder.tracker(connections.clone())));
+        let tracker = Arc::new(match finder {
+            Some(finder) => finder.tracker(connections.clone()),
+            None => Tracker::of_spread(&endpoints, options.keys.clone(), &connections)?,
+        });
         for (targets, connection) in senders.iter_mut().zip(connections) {
             let (messages, methods, tracker) = (messages.clone(), methods.clone(), tracker.clone());
             targets.push(ShardTarget { connection, messages, methods, tracker, session: None });
@@ -333,10 +341,10 @@ fn is_transient(kind: ErrorKind) -> bool {
 }
 
 impl ShardTarget {
-    /// Triggers a search for the leader if a call failed.
+    /// Triggers a search for a better node if a call failed.
     fn report_failure<A>(&self, answer: Result<A, ErrorKind>) -> Result<A, ErrorKind> {
-        if let (Err(_), Some(tracker)) = (&answer, &self.tracker) {
-            tracker.call_failed();
+        if answer.is_err() {
+            self.tracker.call_failed();
         }
         answer
     }
@@ -350,7 +358,7 @@ impl ShardTarget {
         self.report_failure(answer)
     }
 
-    /// As `call`. In a session, gives up once another node leads, because this one may hang.
+    /// As `call`. In a session, gives up once the connection moves, because its node may hang.
     async fn attempt<Q: Message, A: Message + Default>(
         &mut self,
         method: &GrpcMethod,
@@ -375,16 +383,58 @@ impl ShardTarget {
         let attempts = async {
             let number = session.next_number().await;
             request.set_session(number.wire);
-            loop {
-                match self.attempt(method, &request).await {
-                    Err(kind) if is_transient(kind) => sleep(RETRY_PAUSE).await,
-                    answer => return answer,
-                }
-            }
+            self.attempts(method, &request).await
         };
         // Boxed, so that a run without sessions has smaller tasks.
         let answer = Box::pin(timeout(limit, attempts)).await;
         answer.unwrap_or_else(|_| self.report_failure(Err(ErrorKind::TIMEOUT)))
+    }
+
+    /// Sends a call that may be repeated. With a session, repeats it until it is answered.
+    async fn repeat<Q: Message, A: Message + Default>(
+        &mut self,
+        method: &GrpcMethod,
+        request: &Q,
+    ) -> Result<A, ErrorKind> {
+        if self.session.is_none() {
+            return self.call(method, request).await;
+        }
+        let limit = self.connection.timeout();
+        // Boxed, so that a run without sessions has smaller tasks.
+        let answer = Box::pin(timeout(limit, self.attempts(method, request))).await;
+        answer.unwrap_or_else(|_| self.report_failure(Err(ErrorKind::TIMEOUT)))
+    }
+
+    async fn attempts<Q: Message, A: Message + Default>(
+        &mut self,
+        method: &GrpcMethod,
+        request: &Q,
+    ) -> Result<A, ErrorKind> {
+        loop {
+            match self.attempt(method, request).await {
+                Err(kind) if is_transient(kind) => sleep(RETRY_PAUSE).await,
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Stores a missing key under its fill lease, or waits for the client that has the lease.
+    async fn fill(&mut self, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
+        let (methods, keyspace) = (self.methods.clone(), self.messages.keyspace.to_string());
+        let fill = Some(pb::Fill { lease_ms: FILL_LEASE_MS, refresh_ms: 0 });
+        let get = GetRequest { keyspace: keyspace.clone(), key: key.clone(), read: None, fill };
+        let pb::GetResponse { fill_token, .. } = self.repeat(&methods.get, &get).await?;
+        if fill_token == 0 {
+            return Ok(());
+        }
+        let condition = Some(pb::condition::Condition::FillToken(fill_token));
+        let (condition, ttl_ms) = (Some(pb::Condition { condition }), Some(CACHE_TTL_MS));
+        let set = SetRequest { keyspace, key, value, condition, ttl_ms, ..Default::default() };
+        match self.repeat::<_, pb::SetResponse>(&methods.set, &set).await {
+            // The lease has ended, also if an earlier attempt has used it.
+            Err(kind) if kind == Code::FailedPrecondition.into() => Ok(()),
+            stored => stored.map(drop),
+        }
     }
 
     /// Acquires a lock as the libraries do, and releases it.
@@ -433,7 +483,7 @@ impl ShardTarget {
         let answer = match self.messages.of(operation) {
             Wire::Get(get) => {
                 let get = self.messages.with_options(get);
-                self.call(&methods.get, &get).await.map(|it: pb::GetResponse| it.found)
+                self.repeat(&methods.get, &get).await.map(|it: pb::GetResponse| it.found)
             }
             Wire::Set(set) => self.write(&methods.set, set).await.map(|_: pb::SetResponse| true),
             Wire::Increment(add) => {
@@ -465,6 +515,7 @@ impl Target for ShardTarget {
     async fn other(&mut self, other: Other, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
         match other {
             Other::Lock => Box::pin(self.lock_and_unlock(key)).await,
+            Other::Fill if self.session.is_some() => Box::pin(self.fill(key, value)).await,
             _ => self.unary(Operation::Other(other, key, value)).await,
         }
     }

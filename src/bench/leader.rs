@@ -2,13 +2,15 @@
 //!
 //! All nodes are asked at once, because a dead node may not answer for a long time. A term has at
 //! most one leader, so only the leader of a later term is a change.
+//!
+//! Connections that are spread over the nodes follow no leader, but leave a node that is not ready.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::{join_all, select_all};
 use tokio::{
     sync::Notify,
-    task::JoinHandle,
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
@@ -170,9 +172,10 @@ impl LeaderFinder {
     }
 
     /// Starts a task that moves the connections to each new leader, until the result is dropped.
-    pub(super) fn tracker(mut self, mut connections: Vec<GrpcConnection>) -> LeaderTracker {
+    pub(super) fn tracker(mut self, mut connections: Vec<GrpcConnection>) -> Tracker {
         let failures = self.failures.clone();
-        let following = tokio::spawn(async move {
+        let mut following = JoinSet::new();
+        following.spawn(async move {
             loop {
                 let (leader, term) = self.next_leader().await;
                 let address = leader.to_string();
@@ -186,27 +189,77 @@ impl LeaderFinder {
                 }
             }
         });
-        LeaderTracker { failures, following }
+        Tracker { failures, _following: following }
     }
 }
 
-/// The handle of the task that follows the leader. Dropping it ends the task.
+/// The handle of the tasks that move connections to another node. Dropping it ends them.
 #[derive(Debug)]
-pub(super) struct LeaderTracker {
+pub(super) struct Tracker {
     failures: Arc<Notify>,
-    following: JoinHandle<()>,
+    _following: JoinSet<()>,
 }
 
-impl LeaderTracker {
-    /// Starts a search for the leader after a failed call.
+impl Tracker {
+    /// Moves the connections of an endpoint to the others while it is not ready, as the libraries
+    /// do. Connection *c* belongs to endpoint *c* modulo their number.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the keys cannot be used.
+    pub(super) fn of_spread(
+        endpoints: &[Endpoint],
+        keys: Option<ClientKeys>,
+        connections: &[GrpcConnection],
+    ) -> Result<Self> {
+        let (failures, mut following) = (Arc::<Notify>::default(), JoinSet::new());
+        for (home, endpoint) in endpoints.iter().enumerate().take(connections.len()) {
+            // A client for each endpoint, because the nodes need not belong to one cluster.
+            let options = Options { keys: keys.clone(), discover: false, ..Options::default() };
+            let client = Client::new(vec![endpoint.clone()], options).map_err(error)?;
+            let own = connections.iter().skip(home).step_by(endpoints.len()).cloned().collect();
+            let (client, failures) = (client.with_timeout(POLL_INTERVAL), failures.clone());
+            following.spawn(stay_on_ready(client, endpoints.to_vec(), home, own, failures));
+        }
+        Ok(Self { failures, _following: following })
+    }
+
+    /// Starts a search for a better node after a failed call.
     pub(super) fn call_failed(&self) {
         self.failures.notify_waiters();
     }
 }
 
-impl Drop for LeaderTracker {
-    fn drop(&mut self) {
-        self.following.abort();
+/// Keeps connections on the endpoint `home` while it is ready, and else on the others that are.
+async fn stay_on_ready(
+    client: Client,
+    endpoints: Vec<Endpoint>,
+    home: usize,
+    mut connections: Vec<GrpcConnection>,
+    failures: Arc<Notify>,
+) {
+    let (client, endpoints) = (&client, &endpoints);
+    let is_ready =
+        |node: usize| async move { client.status(&endpoints[node]).await.is_ok_and(|it| it.ready) };
+    let mut places = vec![home; connections.len()];
+    loop {
+        sleep(RETRY_INTERVAL).await;
+        // An error means that no call has failed.
+        let _ = timeout(POLL_INTERVAL, failures.notified()).await;
+        let mut ready = vec![home];
+        if !is_ready(home).await {
+            ready = (0..endpoints.len()).filter(|node| *node != home).collect();
+            let mut answers = join_all(ready.iter().copied().map(is_ready)).await.into_iter();
+            ready.retain(|_| answers.next() == Some(true));
+        }
+        for ((connection, place), to) in
+            connections.iter_mut().zip(&mut places).zip(ready.iter().cycle())
+        {
+            if !ready.contains(place)
+                && connection.redirect(&endpoints[*to].to_string()).await.is_ok()
+            {
+                *place = *to;
+            }
+        }
     }
 }
 

@@ -148,19 +148,35 @@ fn need_connection<T>(connections: &[T]) -> Result<()> {
 /// [`Error::Invalid`] if the workload is out of range or there is no connection;
 /// [`Error::Unavailable`] if the service does not accept the keys.
 pub async fn load<T: Target>(connections: &[T], workload: &Workload) -> Result<()> {
+    load_reporting(connections, workload, &mut |_| {}).await
+}
+
+/// As [`load`]. Calls `on_progress` each second, with the number of keys that were sent.
+///
+/// # Errors
+/// As for [`load`].
+pub async fn load_reporting<T: Target>(
+    connections: &[T],
+    workload: &Workload,
+    on_progress: &mut (dyn FnMut(u64) + Send),
+) -> Result<()> {
     need_connection(connections)?;
     let source = Source::new(workload.clone())?;
     let by_bytes = (LOAD_BATCH_BYTES / workload.value_bytes.max(1)).max(1) as u64;
     let step = LOAD_BATCH.min(by_bytes);
     let mut starts = (0..workload.keys).step_by(step as usize);
-    let mut tasks = JoinSet::new();
-    for turn in 0.. {
+    let (mut tasks, mut reported) = (JoinSet::new(), Instant::now());
+    for index in 0.. {
         if tasks.len() >= LOADERS {
             loaded(tasks.join_next().await)?;
         }
         let Some(start) = starts.next() else { break };
+        if reported.elapsed() >= TICK {
+            reported = Instant::now();
+            on_progress(start);
+        }
         let operations = source.load(start..(start + step).min(workload.keys));
-        tasks.spawn(load_batch(connections[turn % connections.len()].clone(), operations));
+        tasks.spawn(load_batch(connections[index % connections.len()].clone(), operations));
     }
     while !tasks.is_empty() {
         loaded(tasks.join_next().await)?;

@@ -54,7 +54,7 @@ pub use self::{
     larder::{
         Connected, LarderOptions, LarderTarget, ReadConsistency, Sessions, ShardTarget, connect,
     },
-    load::{drive, drive_until, load, run},
+    load::{drive, drive_until, load, load_reporting, run},
     redis::{RedisLogin, RedisTarget},
     report::{Latency, Progress, Report},
     routed::{Routed, Routes},

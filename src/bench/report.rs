@@ -91,7 +91,7 @@ pub struct Report {
     pub rate_reached: Option<bool>,
     /// The measured time in seconds.
     pub measured_s: f64,
-    /// The requests among them that found a key missing or a list empty, or waited for a lock.
+    /// The requests among them that found a key missing, or waited for a lock.
     pub misses: u64,
     /// Latencies of all operations, also of those that failed. In a batch, each has the latency
     /// of the whole batch.
@@ -119,6 +119,9 @@ pub struct Report {
     /// The search of which this run was the best step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub search: Option<Search>,
+    /// Where the figures would mislead someone who sizes a cluster by them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl Report {
@@ -162,6 +165,7 @@ impl Report {
             conditions: options.clone(),
             servers: None,
             search: None,
+            warnings: Vec::new(),
         }
     }
 
@@ -248,6 +252,7 @@ impl fmt::Display for Report {
         }
         self.shortfall().iter().try_for_each(|shortfall| write!(f, "\n{shortfall}"))?;
         self.servers.iter().try_for_each(|servers| write!(f, "\n\n{servers}"))?;
-        self.search.iter().try_for_each(|search| write!(f, "\n\n{search}"))
+        self.search.iter().try_for_each(|search| write!(f, "\n\n{search}"))?;
+        self.warnings.iter().try_for_each(|warning| write!(f, "\nwarning: {warning}"))
     }
 }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{Info, RedisTarget, Report, WorkloadKind, search::Trial};
+use super::{ErrorKind, Info, RedisTarget, Report, WorkloadKind, search::Trial};
 use crate::{
     client::{Client, Endpoint, Usage},
     observe::{cpu_time, cpus},
@@ -185,7 +185,7 @@ impl NodeLoad {
         })
     }
 
-    fn cpu_share(&self) -> f64 {
+    pub(crate) fn cpu_share(&self) -> f64 {
         self.cpu / f64::from(self.cpus)
     }
 }
@@ -212,9 +212,10 @@ impl Servers {
         let (bottleneck, mut verdict) =
             judge(&nodes, own, cpus, after.are_local, report.rate_reached);
         // More clients would not help.
-        if bottleneck == Bottleneck::Clients && report.rate_reached.is_none() {
+        if bottleneck == Bottleneck::Clients {
             let has_locks = report.conditions.workload.kind == WorkloadKind::Lock;
-            if report.errors.values().sum::<u64>() > report.operations / 10 {
+            let unsent = report.errors.get(ErrorKind::OVERLOAD.0).unwrap_or(&0);
+            if report.error_count() - unsent > report.operations / 20 {
                 verdict = "no CPU and no disk: requests fail; see the errors".into();
             } else if has_locks && report.misses > report.operations / 2 {
                 verdict = "no CPU and no disk: the clients wait for locks; add --keys".into();
@@ -293,8 +294,8 @@ fn judge(
         ),
         Some(_) if rate_reached == Some(false) => (
             Bottleneck::Clients,
-            "no CPU and no disk, but the rate was not reached: requests fail, or wait for their \
-             round trips; see the errors, or raise --connections and --max-in-flight"
+            "no CPU and no disk, but the rate was not reached: requests wait for their round \
+             trips; raise --connections and --max-in-flight"
                 .into(),
         ),
         Some(_) => (Bottleneck::None, "none at this rate".into()),

@@ -240,6 +240,9 @@ impl ClientStats {
     ) {
         let mut counts = self.counts.lock();
         match result {
+            Err(ErrorKind::MISS) if class == Class::Pop => {
+                counts.failed(ErrorKind::EMPTY, latency, operations);
+            }
             Ok(()) | Err(ErrorKind::MISS) => {
                 self.gaps.answered();
                 counts.misses += u64::from(result.is_err());

@@ -94,8 +94,10 @@ impl ErrorKind {
     /// Not answered in time.
     pub const TIMEOUT: Self = Self("timeout");
     /// A read found no key, a list was empty, or a lock was acquired only after a wait. The report
-    /// counts that as a success.
+    /// counts that as a success, except for a pop.
     pub const MISS: Self = Self("miss");
+    /// A pop found no job, although its client has pushed one: the push failed, or was evicted.
+    pub const EMPTY: Self = Self("empty");
     /// Another node of a Redis Cluster has the key.
     pub const MOVED: Self = Self("moved");
     /// An answer that does not match the request.

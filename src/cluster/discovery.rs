@@ -92,7 +92,7 @@ impl PeerMap {
 }
 
 /// The `host:port` of any peer, with `{name}` for its name. For pods, whose host names follow a
-/// pattern.
+/// pattern. A name that ends in a dot is its own host, so a read replica can be anywhere.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTemplate(String);
 
@@ -114,7 +114,10 @@ impl PeerTemplate {
     }
 
     fn fill(&self, name: &str) -> Result<HostPort, &'static str> {
-        self.0.replace(PLACEHOLDER, name).parse()
+        match self.0.rsplit_once(':').filter(|_| name.ends_with('.')) {
+            Some((_, port)) => format!("{name}:{port}").parse(),
+            None => self.0.replace(PLACEHOLDER, name).parse(),
+        }
     }
 }
 
@@ -228,6 +231,7 @@ mod tests {
             pods.address("17").as_deref(),
             Some("larder-17.larder-headless.ns.svc.cluster.local.:7401")
         );
+        assert_eq!(pods.address("far.example.").as_deref(), Some("far.example.:7401"));
         for none in ["", "01", "A", "a:1", "{name}", &"a".repeat(250)] {
             assert_eq!(pods.address(none), None, "{none}");
         }

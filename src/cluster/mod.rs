@@ -23,7 +23,7 @@
 //!
 //! # Not here
 //! The identity file (`store::identity`), the checks on each peer call (`raft::handshake`), and the
-//! execution of a membership change (`raft::membership`).
+//! execution of a membership change (`raft::node::membership`).
 
 pub mod bootstrap;
 pub mod discovery;
@@ -38,6 +38,7 @@ mod rounding;
 pub mod scale_file;
 pub mod self_check;
 pub mod settings;
+mod taken_names;
 pub mod upgrade;
 pub mod used_shards;
 

@@ -40,6 +40,7 @@ use super::{
     replicas::ReplicaSource,
     rounding::RoundingBaseline,
     settings,
+    taken_names::TakenNames,
     upgrade::{self, MemberRelease, Next},
 };
 use crate::{
@@ -108,6 +109,7 @@ struct LeaderTerm {
     record_tried_at: Option<Instant>,
     /// The reasons for blocked changes that were logged last.
     logged: Vec<Blocked>,
+    taken_names: TakenNames,
     /// The timer after which the feature level rises without an operator's request.
     upgrade: upgrade::Hold,
 }
@@ -125,6 +127,7 @@ impl LeaderTerm {
             record_exists: false,
             record_tried_at: None,
             logged: Vec::new(),
+            taken_names: TakenNames::default(),
             upgrade: upgrade::Hold::default(),
         }
     }
@@ -272,7 +275,11 @@ impl Reconciler {
     /// Logs why changes are blocked, if the reasons are new. Also fails the requests that waiting
     /// does not resolve: a joining node retries anyway, and an operator needs the reason. No
     /// request fails while `busy`, which means that the plan has a change to execute.
-    fn report_blocked(&mut self, blocked: Vec<Blocked>, busy: bool) {
+    fn report_blocked(&mut self, mut blocked: Vec<Blocked>, busy: bool) {
+        let patience = self.election_timeout();
+        if let Some(leader_term) = &mut self.leader_term {
+            leader_term.taken_names.drop_unconfirmed(&mut blocked, patience);
+        }
         if let Some(leader_term) = &mut self.leader_term
             && leader_term.logged != blocked
         {

@@ -8,6 +8,10 @@
 //! while it takes only unused memory. If it would evict keys of another keyspace, the keyspaces
 //! whose rounding has grown get a surcharge instead.
 //!
+//! A key takes 32 bytes of header, 32 to 44 of indexes, and a rounding of up to a quarter. So its
+//! 96 counted bytes are too few for some large values. Counting more would evict keys at an
+//! upgrade, and a fixed charge for each key would leave memory unused while "default" is empty.
+//!
 //! # Invariants
 //! - The budget less all surcharges is the usable memory. So surcharges cost no capacity.
 //! - While the usable memory stays the same, no cap changes. So an upgrade evicts nothing.

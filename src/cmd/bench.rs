@@ -9,6 +9,7 @@ mod redis_servers;
 mod reservation;
 mod run;
 mod value_limit;
+mod warnings;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -102,8 +103,9 @@ pub struct Args {
     /// [default: 256, and 1000 for YCSB].
     #[arg(long, value_name = "BYTES")]
     pub value_size: Option<ByteSize>,
-    /// Write in exactly-once sessions, one for each connection, as the libraries do. A write is
-    /// sent again until its outcome is known or --timeout passes. Only with gRPC.
+    /// Write in exactly-once sessions, one for each connection, as the libraries do. A call is
+    /// sent again until its outcome is known or --timeout passes, and a miss of the workload cache
+    /// takes a fill lease. Only with gRPC.
     #[arg(long)]
     pub exactly_once: bool,
     /// Run even if the keys do not fit, and evict other keys.
@@ -155,7 +157,8 @@ pub struct Args {
     /// Seed for the random keys, values and operations. The same seed gives the same operations.
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub seed: u64,
-    /// Spread the connections over all endpoints instead of using the leader.
+    /// Spread the connections over all endpoints instead of using the leader. They leave a node
+    /// while it is not ready.
     #[arg(long)]
     pub spread: bool,
     /// How fresh reads must be. The Redis port has its own setting, --redis-consistency of larder

@@ -62,6 +62,7 @@ pub use node::serve;
 pub use output::{Output, Printer};
 pub use process::main;
 pub use transfer::backup::BackupArgs;
+pub use transfer::backup_list::SelectBackupsArgs;
 pub use transfer::dump::DumpArgs;
 pub use transfer::import::{ImportArgs, SourceAddress};
 pub use transfer::load::LoadArgs;
@@ -71,7 +72,7 @@ use self::{
     admin::{check, events, keyspace, member, recover, session, shards, status, upgrade},
     data::{hotkeys, keys, lock, lock_guard, scan, txn, watch},
     node::{healthcheck, init_dir, init_keys, prestop},
-    transfer::{backup, dump, import, load, restore},
+    transfer::{backup, backup_list, dump, import, load, restore, scan_parts::Scanner},
 };
 use crate::{
     client::{Client, ClientError, ClientKeys, Endpoint, Options},
@@ -218,6 +219,9 @@ pub enum Command {
     Backup(BackupArgs),
     /// Restore a backup into a running cluster.
     Restore(RestoreArgs),
+    /// Choose among the backups in an object store.
+    #[command(hide = true)]
+    SelectBackups(SelectBackupsArgs),
     /// List, create, change, move and drop keyspaces.
     Keyspace(KeyspaceArgs),
     /// Show the shards: their keyspaces, how full they are, and what is moving.
@@ -307,7 +311,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Scan(args) => scan::scan(&client(&global, false)?, printer, args).await,
         Command::Watch(args) => watch::run(&client(&global, false)?, printer, args).await,
         Command::Hotkeys(args) => hotkeys::run(&client(&global, false)?, printer, args).await,
-        Command::Lock(args) => lock::run(&client(&global, false)?, args).await,
+        Command::Lock(args) => lock::run(&client(&global, false)?, printer, args).await,
         Command::LockGuard(args) => lock_guard::run(&args),
         Command::DeletePrefix(args) => {
             scan::delete_prefix(&client(&global, false)?, printer, args).await
@@ -319,12 +323,15 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Shards => shards::run(&client(&global, false)?, printer).await,
         Command::Limits(args) => keyspace::limits(&client(&global, false)?, printer, args).await,
         Command::Session(args) => session::run(&client(&global, false)?, printer, args).await,
-        Command::Load(args) => load::run(&client(&global, true)?, printer, args).await,
-        Command::Dump(args) => dump::run(&client(&global, true)?, printer, args).await,
-        Command::Import(args) => import::run(&client(&global, true)?, printer, *args).await,
+        Command::Load(args) => load::run(&scanner(&global)?, printer, args).await,
+        Command::Dump(args) => dump::run(&scanner(&global)?, printer, args).await,
+        Command::Import(args) => import::run(&scanner(&global)?, printer, *args).await,
         Command::Backup(args) if args.show => backup::show(printer, &args),
         Command::Backup(args) => backup::run(&global, printer, args).await,
-        Command::Restore(args) => restore::run(&client(&global, true)?, printer, args).await,
+        Command::Restore(args) => restore::run(&scanner(&global)?, printer, args).await,
+        Command::SelectBackups(args) => {
+            backup_list::run(|| client(&global, true), printer, args).await
+        }
         Command::Status => status::status(&client(&global, false)?, printer).await,
         Command::Events(args) => events::run(&client(&global, false)?, printer, args).await,
         Command::Member(args) => member::run(&client(&global, false)?, printer, args).await,
@@ -352,6 +359,11 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
 fn client(global: &Global, wait_for_ready: bool) -> Result<Client, Failure> {
     let options = Options { wait_for_ready, ..options(global)? };
     Ok(Client::new(global.endpoints.0.clone(), options)?)
+}
+
+/// Creates the client of a long transfer.
+fn scanner(global: &Global) -> Result<Scanner, Failure> {
+    Ok(Scanner::new(client(global, true)?, options(global)?))
 }
 
 /// The name that the nodes' certificate must have.

@@ -157,29 +157,35 @@ pub(crate) fn put_any(object: &mut Map<String, Value>, value: &AnyValue) {
         AnyValue::Hash(hash) => return put_value(object, b"", Some(hash)),
         AnyValue::Elements(kind, elements) => (kind, elements),
     };
-    let name = match kind {
+    let elements = elements.iter().map(|element| element_json(*kind, element));
+    object.insert(collection_name(*kind).into(), elements.collect());
+}
+
+/// The name of a collection's elements in an object.
+pub(crate) fn collection_name(kind: ElementsType) -> &'static str {
+    match kind {
         ElementsType::Set => "set",
         ElementsType::SortedSet => "sorted_set",
         ElementsType::List => "list",
-        ElementsType::Hash => {
-            object.insert("hash".into(), elements.iter().map(expiring_field).collect());
-            return;
-        }
-        ElementsType::Stream => {
-            object.insert("stream".into(), elements.iter().map(|one| entry(&one.value)).collect());
-            return;
-        }
-    };
-    let element = |element: &Element| {
-        let mut object = Map::new();
-        put_bytes(&mut object, "value", &element.value);
-        if *kind == ElementsType::SortedSet {
-            // JSON has no infinity, and its readers may round.
+        ElementsType::Hash => "hash",
+        ElementsType::Stream => "stream",
+    }
+}
+
+/// An element of a collection as JSON.
+pub(crate) fn element_json(kind: ElementsType, element: &Element) -> Value {
+    let mut object = Map::new();
+    match kind {
+        ElementsType::Hash => return expiring_field(element),
+        ElementsType::Stream => return entry(&element.value),
+        // JSON has no infinity, and its readers may round.
+        ElementsType::SortedSet => {
             object.insert("score".into(), element.score.to_string().into());
         }
-        Value::from(object)
-    };
-    object.insert(name.into(), elements.iter().map(element).collect());
+        ElementsType::Set | ElementsType::List => {}
+    }
+    put_bytes(&mut object, "value", &element.value);
+    object.into()
 }
 
 /// Formats the parts of a value for people: the fields of a hash, or the elements.

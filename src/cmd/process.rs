@@ -17,7 +17,7 @@ use super::{
 };
 use crate::observe::tracing;
 
-/// The environment variable that jemalloc reads at startup, and its default value for a node.
+/// The default settings of jemalloc for a node.
 ///
 /// - `narenas`: by default, jemalloc has four arenas for each CPU, and none reuses the free memory
 ///   of another. Data that moved between arenas would take twice the memory.
@@ -26,10 +26,10 @@ use crate::observe::tracing;
 /// - `background_thread`: otherwise the threads that serve clients return the memory.
 /// - `cache_oblivious`: by default, jemalloc adds a page to each allocation of 16 KiB or more, to
 ///   spread allocations over the CPU's cache.
-const ALLOCATOR: (&str, &str) = (
-    "_RJEM_MALLOC_CONF",
-    "narenas:1,background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,cache_oblivious:false",
-);
+const ALLOCATOR_DEFAULTS: &str =
+    "narenas:1,background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,cache_oblivious:false";
+/// The environment variable from which jemalloc reads its settings at startup.
+const ALLOCATOR_VARIABLE: &str = "_RJEM_MALLOC_CONF";
 /// Appended to the allocator's settings, also to an operator's. With transparent huge pages, the
 /// kernel fills the pages that the allocator has returned, and an idle node grows beyond its limit.
 const NO_HUGE_PAGES: &str = if cfg!(target_os = "linux") { ",thp:never" } else { "" };
@@ -37,19 +37,18 @@ const NO_HUGE_PAGES: &str = if cfg!(target_os = "linux") { ",thp:never" } else {
 /// Executes this program again with jemalloc's variable set, unless the variable already ends with
 /// `NO_HUGE_PAGES`. The process id stays the same.
 fn configure_allocator() {
-    let (name, defaults) = ALLOCATOR;
-    let present = env::var(name).ok().filter(|settings| !settings.is_empty());
+    let present = env::var(ALLOCATOR_VARIABLE).ok().filter(|settings| !settings.is_empty());
     if present.as_ref().is_some_and(|settings| settings.ends_with(NO_HUGE_PAGES)) {
         return;
     }
-    let settings = [present.as_deref().unwrap_or(defaults), NO_HUGE_PAGES].concat();
+    let settings = [present.as_deref().unwrap_or(ALLOCATOR_DEFAULTS), NO_HUGE_PAGES].concat();
     let mut arguments = env::args_os();
     if let (Ok(program), Some(own_name)) = (env::current_exe(), arguments.next()) {
         // `exec` returns only on failure. The node then runs with more memory.
         let error = process::Command::new(program)
             .arg0(own_name)
             .args(arguments)
-            .env(name, settings)
+            .env(ALLOCATOR_VARIABLE, settings)
             .exec();
         complain(&format!(
             "larder: cannot configure the allocator, so the node will use more memory: {error}"

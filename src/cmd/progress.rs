@@ -13,12 +13,16 @@ use tokio::time::Instant;
 
 use super::{Printer, output::count};
 
-/// The time between two lines, on a terminal and elsewhere.
-const PERIODS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+/// The time between two lines on a terminal.
+const TERMINAL_PERIOD: Duration = Duration::from_millis(100);
+/// The time between two lines in a file or a pipe.
+const LOG_PERIOD: Duration = Duration::from_secs(30);
 /// Returns to the beginning of the line and clears it.
 const CLEAR: &str = "\r\x1b[K";
-/// Turn the terminal's line wrapping off and on again, so that a long line is truncated.
-const CUT: (&str, &str) = ("\x1b[?7l", "\x1b[?7h");
+/// Turns the terminal's line wrapping off, so that a long line is truncated.
+const WRAP_OFF: &str = "\x1b[?7l";
+/// Turns line wrapping on again.
+const WRAP_ON: &str = "\x1b[?7h";
 
 /// What the length of a transfer is measured in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +64,14 @@ impl Progress {
     /// Shows the amount `done`, unless the last line is too recent. `details` is a few words, such
     /// as the number of keys.
     pub(crate) fn set(&mut self, done: u64, details: impl AsRef<str>) {
-        let period = if self.is_terminal { PERIODS.0 } else { PERIODS.1 };
+        let period = if self.is_terminal { TERMINAL_PERIOD } else { LOG_PERIOD };
         if self.printed.elapsed() < period {
             return;
         }
         self.printed = Instant::now();
         let line = self.line(done, details.as_ref());
         if self.is_terminal {
-            show(&format!("{CLEAR}{}{line}{}", CUT.0, CUT.1));
+            show(&format!("{CLEAR}{WRAP_OFF}{line}{WRAP_ON}"));
         } else {
             self.printer.note(&line);
         }

@@ -27,6 +27,15 @@ use crate::error::{Error, Result};
 /// The end of a certificate in `ca.crt`.
 const PEM_END: &str = "-----END CERTIFICATE-----\n";
 
+/// The files of a certificate that waits until clients trust its CA. Only a Secret has them.
+const NEXT: [(&str, &str); 3] = [("next-ca.crt", CA), ("next.crt", CERTIFICATE), ("next.key", KEY)];
+
+/// The files of tokens that wait until all nodes accept them. Only a Secret has them.
+const NEXT_TOKENS: [(&str, &str); 2] = [("next-token", TOKEN), ("next-admin-token", ADMIN_TOKEN)];
+
+/// The key of a Secret by which an operator asks for a step of a rotation.
+const ROTATE: &str = "rotate";
+
 /// The credentials of a cluster: the text of each file, by its name.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyFiles(BTreeMap<String, String>);
@@ -105,6 +114,83 @@ impl KeyFiles {
         self
     }
 
+    /// The files after the step of a rotation that the key `rotate` asks for; `None` without that
+    /// key. `make` returns new credentials. No step but the last cuts off a client:
+    ///
+    /// - `add-tokens` adds new tokens after the present ones, which clients go on using.
+    /// - `switch-tokens` puts them first, and drops those before the present ones.
+    /// - `add-ca` adds a new CA to `ca.crt`, and keeps its certificate for later.
+    /// - `switch-ca` takes that certificate.
+    /// - `revoke` drops the tokens and CAs that have been replaced.
+    ///
+    /// # Errors
+    /// `Invalid` if the step is unknown or premature.
+    pub fn rotated(&self, make: impl FnOnce() -> Result<Self>) -> Result<Option<Self>> {
+        let mut files = self.0.clone();
+        let Some(step) = files.remove(ROTATE) else { return Ok(None) };
+        let [(next_ca, _), ..] = NEXT;
+        let first_ca = || self.0.get(CA).and_then(|all| all.split_inclusive(PEM_END).next());
+        let (present_ca, waiting_ca) = (first_ca().unwrap_or_default(), self.0.get(next_ca));
+        let are_tokens_waiting = NEXT_TOKENS.iter().all(|(next, _)| self.0.contains_key(*next));
+        // The first token of each of these files, one on each line.
+        let tokens = |names: [&str; 2]| {
+            let found = names.into_iter().filter_map(|name| self.first_token(name));
+            found.map(|token| token + "\n").collect::<String>()
+        };
+        match (step.trim(), waiting_ca) {
+            // Clients may have those credentials already.
+            ("add-tokens", _) if are_tokens_waiting => {}
+            ("add-ca", Some(_)) => {}
+            ("add-tokens", _) => {
+                let made = make()?.0;
+                for (next, name) in NEXT_TOKENS {
+                    files.insert(next.to_owned(), made[name].clone());
+                    let all = files.entry(name.to_owned()).or_default();
+                    *all = format!("{}\n{}", all.trim_end(), made[name]);
+                }
+            }
+            ("switch-tokens", _) if are_tokens_waiting => {
+                for (next, name) in NEXT_TOKENS {
+                    files.remove(next);
+                    files.insert(name.to_owned(), tokens([next, name]));
+                }
+            }
+            ("add-ca", None) => {
+                let made = make()?.0;
+                files.extend(NEXT.map(|(next, name)| (next.to_owned(), made[name].clone())));
+                files.entry(CA.to_owned()).or_default().push_str(&made[CA]);
+            }
+            ("switch-ca", Some(_)) => {
+                for (next, name) in NEXT {
+                    let text = files.remove(next).unwrap_or_default();
+                    files.insert(name.to_owned(), text);
+                }
+                files.entry(CA.to_owned()).or_default().push_str(present_ca);
+            }
+            ("revoke", _) => {
+                files.insert(CA.to_owned(), present_ca.to_owned() + waiting_ca.map_or("", |it| it));
+                for (next, name) in NEXT_TOKENS {
+                    files.insert(name.to_owned(), tokens([name, next]));
+                }
+            }
+            (step, _) => {
+                return Err(Error::Invalid(format!(
+                    "cannot rotate {step:?}; set the key {ROTATE} to add-tokens and later \
+                     switch-tokens, to add-ca and later switch-ca, or to revoke"
+                )));
+            }
+        }
+        Ok(Some(Self(files).with_password()))
+    }
+
+    /// The files that a node uses: all but those of a rotation in progress.
+    #[must_use]
+    pub fn in_use(mut self) -> Self {
+        let is_next = |name: &str| NEXT.iter().chain(&NEXT_TOKENS).any(|(next, _)| *next == name);
+        self.0.retain(|name, _| name != ROTATE && !is_next(name));
+        self
+    }
+
     /// Reads the files in `dir`, or returns `None` if they are not complete.
     pub fn read(dir: &Path) -> Option<Self> {
         let read = |name: &str| Some((name.to_owned(), fs::read_to_string(dir.join(name)).ok()?));
@@ -164,6 +250,11 @@ impl fmt::Debug for KeyFiles {
 /// 256 random bits as text.
 fn token() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
+}
+
+/// Whether a certificate can have this name.
+pub fn is_dns_name(name: &str) -> bool {
+    DnsName::try_from(name).is_ok()
 }
 
 /// Makes three PEM texts: a CA's certificate, the certificate of all nodes, and its private key.
@@ -277,6 +368,47 @@ mod tests {
         }
         let files = Dir(dir.path());
         tls::check(&files.identity().unwrap(), &files.authorities().unwrap()).unwrap();
+    }
+
+    #[test]
+    fn no_step_of_a_rotation_refuses_the_clients_of_the_step_before() {
+        let after = |keys: &KeyFiles, step: &str| {
+            let mut asked = keys.clone();
+            asked.0.insert(ROTATE.to_owned(), step.to_owned());
+            asked.rotated(|| KeyFiles::make("larder")).map(Option::unwrap)
+        };
+        let verifies = |client: &KeyFiles, node: &KeyFiles| {
+            let dirs = [client, node].map(|keys| {
+                let dir = tempfile::tempdir().unwrap();
+                keys.write(dir.path()).unwrap();
+                dir
+            });
+            let [client, node] = dirs.each_ref().map(|dir| Dir(dir.path()));
+            tls::check(&node.identity().unwrap(), &client.authorities().unwrap()).is_ok()
+        };
+        let first = KeyFiles::make("larder").unwrap();
+        let is_accepted = |client: &KeyFiles, node: &KeyFiles| {
+            let has = |name| tokens_in(&node.0[name]).any(|it| client.0[name].starts_with(it));
+            verifies(client, node) && has(TOKEN) && has(ADMIN_TOKEN)
+        };
+        for premature in ["switch-ca", "switch-tokens", "all"] {
+            assert!(after(&first, premature).is_err(), "{premature}");
+        }
+        let mut keys = first.clone();
+        let additions = ["add-tokens", "add-ca", "add-ca", "add-tokens", "revoke"];
+        for step in additions.into_iter().chain(["switch-tokens", "switch-ca"]) {
+            let next = after(&keys, step).unwrap();
+            // A client may read the Secret before a node does, or after it.
+            assert!(is_accepted(&keys, &next) && is_accepted(&next, &keys), "{step}");
+            assert_eq!(next.0[PASSWORD] != keys.0[PASSWORD], step == "switch-tokens");
+            assert!(next.clone().in_use().0.keys().eq(first.0.keys()), "{step}");
+            assert_eq!(next.0[KEY] != keys.0[KEY], step == "switch-ca");
+            keys = next;
+        }
+        let last = after(&keys, "revoke").unwrap();
+        assert!(verifies(&last, &keys) && !verifies(&last, &first));
+        assert_eq!(last.0[TOKEN].trim(), last.0[PASSWORD]);
+        assert!(last.0.keys().eq(first.0.keys()));
     }
 
     #[test]

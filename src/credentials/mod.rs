@@ -32,8 +32,9 @@ mod rotation;
 mod tls;
 
 use larder_client::credentials::files;
+pub(crate) use larder_client::credentials::tls::provider;
 pub use larder_client::credentials::{ClientKeys, authorities};
 
 pub use foreign::to_foreign;
-pub use key_files::KeyFiles;
+pub use key_files::{KeyFiles, is_dns_name};
 pub use node::NodeKeys;

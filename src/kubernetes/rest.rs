@@ -36,11 +36,11 @@ use tokio::{
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
-    rustls::{ClientConfig, crypto::ring, pki_types::ServerName},
+    rustls::{ClientConfig, pki_types::ServerName},
 };
 
 use super::{ApiError, CALL_TIMEOUT, account::Account};
-use crate::net::Connector;
+use crate::{credentials::provider, net::Connector};
 
 /// The longest response that is read, in bytes. The API server stores no object above 1.5 MiB.
 const MAX_ANSWER_BYTES: usize = 4 << 20;
@@ -245,7 +245,7 @@ async fn exchange(
 }
 
 async fn connect(account: &Account) -> Result<TlsStream<TcpStream>, AnyError> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(account.authorities().await?)
         .with_no_client_auth();

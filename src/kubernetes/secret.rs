@@ -25,6 +25,12 @@ pub trait KeysSecret: Send + Sync + fmt::Debug {
     /// # Errors
     /// The request failed or was denied.
     async fn create(&self, keys: &KeyFiles) -> Result<(), ApiError>;
+
+    /// Replaces the Secret's files, if they are still those of `before`.
+    ///
+    /// # Errors
+    /// The request failed or was denied, or another node was faster.
+    async fn replace(&self, before: &KeyFiles, after: &KeyFiles) -> Result<(), ApiError>;
 }
 
 /// A Secret in Kubernetes. No other object owns it, so the credentials remain when the cluster is
@@ -104,6 +110,24 @@ impl KeysSecret for Secret {
             }
         }
         Ok(Some(complete))
+    }
+
+    async fn replace(&self, before: &KeyFiles, after: &KeyFiles) -> Result<(), ApiError> {
+        let (path, before) = (format!("{}/{}", self.all(), self.name.name), encoded(before));
+        let Some(Object { metadata, data }) = self.client.get(&path).await? else { return Ok(()) };
+        if !data
+            .iter()
+            .map(|(name, text)| (&**name, text))
+            .eq(before.iter().map(|(name, text)| (*name, text)))
+        {
+            return Ok(());
+        }
+        // In a merge patch, null removes a key.
+        let mut data: BTreeMap<_, _> = before.into_keys().map(|name| (name, None)).collect();
+        data.extend(encoded(after).into_iter().map(|(name, text)| (name, Some(text))));
+        let change =
+            json!({ "metadata": { "resourceVersion": metadata.resource_version }, "data": data });
+        self.client.patch(&path, &change).await
     }
 
     async fn create(&self, keys: &KeyFiles) -> Result<(), ApiError> {

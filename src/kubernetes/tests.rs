@@ -182,6 +182,7 @@ fn objects(held: &Shared, method: &Method, uri: &Uri, body: &[u8]) -> (StatusCod
             for (name, value) in change["data"].as_object().unwrap() {
                 object["data"][name] = value.clone();
             }
+            object["data"].as_object_mut().unwrap().retain(|_, value| !value.is_null());
             (StatusCode::OK, object.to_string())
         }
         other => panic!("the role allows no {other:?}"),
@@ -487,6 +488,14 @@ async fn keys_are_created_once() {
         });
         assert!(secret.read().await.unwrap().as_ref() == Some(&first));
         assert_eq!(password(), made);
+    }
+    // Of two nodes that take a step of a rotation, only the first changes the Secret.
+    bed.set(|held| held.secret.as_mut().unwrap()["data"]["rotate"] = "YWRkLWNh".into());
+    let asked = secret.read().await.unwrap().unwrap();
+    let steps = [(); 2].map(|()| asked.rotated(|| KeyFiles::make("a")).unwrap().unwrap());
+    for step in &steps {
+        assert_eq!(secret.replace(&asked, step).await, Ok(()));
+        assert!(secret.read().await.unwrap().as_ref() == Some(&steps[0]));
     }
     bed.set(|held| held.secret.as_mut().unwrap()["data"]["token"] = "?".into());
     let error = secret.read().await.unwrap_err().to_string();

@@ -268,7 +268,7 @@ mod tests {
         });
         assert_eq!(answers.await, [200; 1000]);
         let most = other.await.expect("no panic");
-        assert!(most <= MAX_ROUNDS * MAX_ANSWERS, "{most} answers in a turn");
+        assert!(most <= MAX_ROUNDS * MAX_ANSWERS, "{most} answers in one poll");
     }
 
     #[tokio::test]

@@ -128,12 +128,15 @@ fn run(
 ) -> impl Future<Output = ()> {
     async move {
         if let Some(first) = first_byte(&stream, &*protocol, &connection).await {
-            let cut = pin!(connection.cut());
+            let cut = async {
+                when_woken(pin!(connection.cut())).await;
+                Box::pin(connection.may_drop()).await;
+            };
             tokio::select! {
                 // A connection that is refused and cut off at once still sends its refusal.
                 biased;
                 () = serve_connection(stream, first, &*protocol, &connection, &options) => {}
-                () = when_woken(cut) => {}
+                () = cut => {}
             }
         }
         connection.closed();
@@ -305,6 +308,7 @@ async fn serve_requests(
             }
         }
     };
+    const LATE: &str = "its requests did not finish in time";
     let patience = match connection.port_closes() {
         true => options.drain,
         false if connection.is_sent_away() || connection.is_retired() => LONG_DRAIN_TIMEOUT,
@@ -325,16 +329,24 @@ async fn serve_requests(
             }
             time::sleep(SHORT_DRAIN_TIMEOUT).await;
         };
+        let late = async {
+            drop(timeout_at(deadline, distrusted).await);
+            if connection.defers_cut() {
+                connection.cut_off(LATE);
+                connection.may_drop().await;
+            }
+        };
         tokio::select! {
-            done = Box::pin(timeout_at(deadline, http)) => ended = done.ok(),
+            biased;
+            done = http => ended = Some(done),
             () = Box::pin(drained) => {}
-            () = Box::pin(distrusted) => {}
+            () = Box::pin(late) => {}
         }
     }
     match ended {
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::debug!(%error, "a connection failed"),
-        None => connection.log_closing("its requests did not finish in time"),
+        None => connection.log_closing(LATE),
     }
     if connection.is_sent_away() { Instant::now() + SHORT_DRAIN_TIMEOUT } else { deadline }
 }

@@ -348,6 +348,12 @@ pub struct Metrics {
     pub clock_ahead_ms: Gauge<i64, AtomicI64>,
     /// `larder_disk_bytes`: the size of log and snapshots.
     pub disk_bytes: GaugeU64,
+    /// `larder_disk_free_bytes`
+    pub disk_free_bytes: GaugeU64,
+    /// `larder_disk_headroom_bytes`: the free bytes that may be used before writes are refused.
+    pub disk_headroom_bytes: GaugeU64,
+    /// `larder_disk_refusals_total`: writes that were refused because disks were full.
+    pub disk_refusals: Counter,
     /// `larder_disk_hung_seconds`: for how long the disk has not answered; 0 while it works.
     pub disk_hung_seconds: GaugeU64,
     /// `larder_memory_backpressure_seconds_total`: for how long writes have waited for memory.
@@ -503,6 +509,17 @@ impl Metrics {
                 "The memory limit of the process in bytes; 0: no limit",
             ),
             disk_bytes: gauge(&mut registry, "disk_bytes", "Bytes on disk of log and snapshots"),
+            disk_free_bytes: gauge(&mut registry, "disk_free_bytes", "Free bytes on the disk"),
+            disk_headroom_bytes: gauge(
+                &mut registry,
+                "disk_headroom_bytes",
+                "Bytes that log and snapshots may still take before writes are refused",
+            ),
+            disk_refusals: counter(
+                &mut registry,
+                "disk_refusals",
+                "Writes that were refused because disks were full",
+            ),
             disk_hung_seconds: gauge(
                 &mut registry,
                 "disk_hung_seconds",
@@ -829,6 +846,9 @@ mod tests {
             "larder_state_over_cap_bytes",
             "larder_differing_members",
             "larder_disk_bytes",
+            "larder_disk_free_bytes",
+            "larder_disk_headroom_bytes",
+            "larder_disk_refusals_total",
             "larder_forwarded_total",
             "larder_voters_lost",
             "larder_history_lost_events_total",

@@ -68,7 +68,7 @@ pub struct RedisTraffic {
     /// `larder_redis_routes_total`, in the order of [`ROUTES`].
     routes: [Counter; ROUTES.len()],
     /// `larder_redis_command_seconds`, of reads, writes and other commands.
-    seconds: [BatchHistogram; 3],
+    seconds: [BulkHistogram; 3],
 }
 
 impl RedisTraffic {
@@ -89,7 +89,7 @@ impl RedisTraffic {
     /// Records the latency `took` for each of `commands` commands.
     pub fn observe(&self, kind: RequestKind, took: Duration, commands: u64) {
         let [reads, writes, others] = &self.seconds;
-        let BatchHistogram(counts) = match kind {
+        let BulkHistogram(counts) = match kind {
             RequestKind::Read => reads,
             RequestKind::Write => writes,
             RequestKind::Stream | RequestKind::Other => others,
@@ -114,7 +114,7 @@ pub(super) fn redis_traffic(registry: &mut Registry) -> RedisTraffic {
     let failures = Family::<Labels, Counter>::default();
     let help = "Error replies to Redis clients that the cluster has caused, by code";
     registry.register("redis_failures", help, failures.clone());
-    let seconds = Family::<Labels, BatchHistogram>::default();
+    let seconds = Family::<Labels, BulkHistogram>::default();
     let help = "Seconds that Redis commands took, without waits for elements";
     registry.register("redis_command_seconds", help, seconds.clone());
     let routes = Family::<Labels, Counter>::default();
@@ -136,7 +136,7 @@ pub(super) fn redis_traffic(registry: &mut Registry) -> RedisTraffic {
 /// A histogram that takes many equal values at once. The histogram of `prometheus_client` would
 /// take a lock for each command of a pipeline.
 #[derive(Debug, Clone, Default)]
-struct BatchHistogram(Arc<Counts>);
+struct BulkHistogram(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -146,11 +146,11 @@ struct Counts {
     micros: AtomicU64,
 }
 
-impl TypedMetric for BatchHistogram {
+impl TypedMetric for BulkHistogram {
     const TYPE: MetricType = MetricType::Histogram;
 }
 
-impl EncodeMetric for BatchHistogram {
+impl EncodeMetric for BulkHistogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         let counts = self.0.buckets.each_ref().map(|count| count.load(Relaxed));
         let buckets: Vec<_> =

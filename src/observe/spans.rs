@@ -4,6 +4,8 @@
 //! they wait. Many requests share a message to the leader and a log entry, so such work has several
 //! [`Parents`], and adds a span to the trace of each.
 //!
+//! A span link would be cheaper, but most viewers omit links from the timeline.
+//!
 //! # Invariants
 //! - A span has no key and no value: names are constants, and attributes are constants or numbers.
 //! - Without an exporter, or for a request that is not sampled, nothing is allocated below the

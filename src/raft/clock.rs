@@ -30,14 +30,13 @@
 //! # Flow
 //! The leader's *frames* (appends and heartbeats) carry its clock: the leader calls
 //! [`SlewedClock::announce`], its followers [`SlewedClock::hear`]. A new leader without an anchor
-//! asks the members (`clock::bootstrap`), begins with [`initial_clock`], and only then stamps
+//! asks the members (`first_timestamp`), begins with [`initial_clock`], and only then stamps
 //! entries.
 //!
 //! # Not here
-//! Asking the members (`clock::bootstrap`), keeping the clock over restarts (`clock::record`), the
+//! Asking the members (`first_timestamp`), keeping the clock over restarts (`clock::record`), the
 //! date (`clock::date`), the clock in the state (`state`), and the machine's own clocks (`time`).
 
-pub(super) mod bootstrap;
 pub(super) mod date;
 pub(super) mod record;
 

@@ -11,9 +11,21 @@
 //!   vote. It can win an election that has begun. Its exit is then like the death of a leader.
 //! - openraft stops first and the log closes last, so nothing that was appended misses its sync.
 //!
-//! # Not here
-//! Building a node (`start`), its condition for operators (`status`), changes of the membership
-//! (`membership`), and leader transfers (`leadership::transfer`).
+//! # Parts
+//! Only these see the fields of a node: its start (`start`), its condition for operators (`status`,
+//! `fingerprints`), its background `tasks`, its `peer_port`, large writes and full disks (`pieces`,
+//! `disk_admission`), and changes of the cluster (`membership`, `transfer`, `recover`).
+
+mod disk_admission;
+mod fingerprints;
+pub(super) mod membership;
+pub(super) mod peer_port;
+pub(super) mod pieces;
+pub(super) mod recover;
+pub(super) mod start;
+mod status;
+mod tasks;
+mod transfer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,29 +43,34 @@ use tokio::{
     sync::{Notify, mpsc},
     time::{Instant, timeout},
 };
+use uuid::Uuid;
 
+use self::{
+    disk_admission::RemovalAllowance,
+    pieces::decoded,
+    tasks::{lag::LagDetector, read_lease::OwnLease},
+};
 use super::{
     leadership::view::LeaderView,
-    members::request::PendingRequest,
     options::Options,
-    peers::{Peers, client::MemberClient, relay::Relay},
-    reads::{leases::holder::OwnLease, reader::NO_QUORUM},
+    peers::{Peers, client::MemberClient, membership_request::PendingRequest},
+    quorum::NO_QUORUM,
     replication::{
-        access_hints::AccessHints, commit_news::CommitNews, lag::LagDetector, own_writes::OwnWrite,
-        pieces::decoded, proposal_queue::Priority, proposer::Proposer, tail::Tail,
+        access_hints::AccessHints, commit_news::CommitNews, proposal_queue::Priority,
+        proposer::Proposer, tail::Tail,
     },
     storage::{
-        disk_admission::RemovalAllowance,
         snapshot_transfers::SnapshotTransfers,
         state_machine::{Raft, SharedState},
     },
-    types::{Metrics, StoredMembership, TypeConfig},
+    transactions::own_writes::OwnWrite,
+    types::{Metrics, PeerNode, StoredMembership, TypeConfig},
 };
 use crate::{
     context::WriteDeadline,
     error::{Error, NodeRef, Result},
     state::{Applied, Command, Cost, codec::encode_command},
-    store::Log,
+    store::{Log, is_read_replica},
     time::UnixMillis,
 };
 
@@ -62,50 +79,50 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running Raft node.
 pub struct Node {
-    pub(crate) raft: Raft,
-    pub(crate) metrics: Metrics,
+    raft: Raft,
+    metrics: Metrics,
     /// The replicated state.
-    pub(crate) shared: Arc<SharedState>,
-    pub(crate) log: Log,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) options: Options,
-    pub(crate) leader_view: LeaderView,
+    shared: Arc<SharedState>,
+    log: Log,
+    peers: Arc<Peers>,
+    options: Options,
+    leader_view: LeaderView,
     /// The read lease that this node holds as a follower.
-    pub(crate) own_lease: OwnLease,
-    pub(crate) proposer: Proposer,
-    pub(crate) tail: Arc<Tail>,
+    own_lease: OwnLease,
+    proposer: Proposer,
+    tail: Arc<Tail>,
     /// The queue of the reconciler, which changes the membership on the leader.
-    pub(crate) membership_requests: mpsc::Sender<PendingRequest>,
-    pub(crate) access_hints: Arc<AccessHints>,
+    membership_requests: mpsc::Sender<PendingRequest>,
+    access_hints: Arc<AccessHints>,
     /// Briefly holds back requests that only announce a commit.
-    pub(crate) commit_news: Arc<CommitNews>,
+    commit_news: Arc<CommitNews>,
     /// The receivers of snapshots, which delay a purge of the log.
-    pub(crate) transfers: Arc<SnapshotTransfers>,
-    /// Pub/Sub messages on their way to the other members.
-    pub(crate) relay: Relay,
+    transfers: Arc<SnapshotTransfers>,
     /// Whether this node leads and no majority has room on its disks (`full_disk`).
-    pub(crate) majority_full: Arc<AtomicBool>,
+    majority_full: Arc<AtomicBool>,
     /// On the leader, the least data capacity among the disks of the other voters.
-    pub(crate) voters_disk_capacity: AtomicU64,
+    voters_disk_capacity: AtomicU64,
     /// Limits the commands that the leader still accepts on a full disk.
-    pub(crate) removal_allowance: RemovalAllowance,
+    removal_allowance: RemovalAllowance,
+    /// How many commands this node has refused because disks were full.
+    disk_refusals: AtomicU64,
     /// Held while a large command is proposed in steps.
-    pub(crate) turn_of_pieces: tokio::sync::Mutex<()>,
+    turn_of_pieces: tokio::sync::Mutex<()>,
     /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).
-    pub(crate) quorum_caught_up: Arc<AtomicBool>,
-    pub(crate) lag: Mutex<LagDetector>,
+    quorum_caught_up: Arc<AtomicBool>,
+    lag: Mutex<LagDetector>,
     /// On the leader, the names of the members whose disks hang, by Raft id.
-    pub(crate) hung_disks: Mutex<BTreeMap<u64, String>>,
+    hung_disks: Mutex<BTreeMap<u64, String>>,
     /// A restarted node does not vote before this time.
-    pub(crate) votes_withheld_until: Instant,
+    votes_withheld_until: Instant,
     /// Set once the node steps down or stops. It then begins no election.
-    pub(crate) stopping: AtomicBool,
+    stopping: AtomicBool,
     /// Set while the node asks to be removed from the cluster, and after its removal.
-    pub(crate) leaving: AtomicBool,
+    leaving: AtomicBool,
     /// Set once that removal is committed.
-    pub(crate) left: AtomicBool,
+    left: AtomicBool,
     /// Wakes `cluster::self_check` before its next round.
-    pub(crate) self_check: Notify,
+    self_check: Notify,
 }
 
 impl Node {
@@ -150,12 +167,28 @@ impl Node {
 
     /// A client for calls to another member.
     pub fn client<'a>(&'a self, to: &'a NodeRef) -> MemberClient<'a> {
-        MemberClient::new(&self.peers, to, Some(&self.leader_view))
+        MemberClient::new(&self.peers, to, Some(&self.metrics))
     }
 
     /// Whether this node believes that it leads.
     pub fn is_leader(&self) -> bool {
         self.leader_view.is_leader()
+    }
+
+    /// The term in which this node leads, once it has applied all entries of earlier terms.
+    pub fn led_term(&self) -> Option<u64> {
+        let term = self.metrics.borrow_watched().current_term;
+        (self.is_leader() && self.shared.own_writes().term_from(0) == term).then_some(term)
+    }
+
+    /// Each other member, and whether it is a read replica.
+    pub fn other_members(&self) -> Vec<(NodeRef, bool)> {
+        let (me, members) = (self.peers.local_node().raft_id, self.effective_membership());
+        let others = members.nodes().filter(|(id, _)| **id != me);
+        let is_replica = |one: &PeerNode| is_read_replica(Uuid::from_bytes(one.incarnation));
+        others
+            .map(|(id, one)| (NodeRef { id: *id, name: one.name.clone() }, is_replica(one)))
+            .collect()
     }
 
     /// The leader that this node knows. A dead leader stays until the next one is elected.
@@ -278,6 +311,13 @@ impl Node {
         if self.refuses_writes() && self.is_leader() {
             self.admit_on_full_disk(&command)?;
         }
+        let _room = match cost.published {
+            0 => None,
+            bytes => Some(
+                Box::pin(self.shared.committed_messages().reserve(bytes, deadline.begin_by))
+                    .await?,
+            ),
+        };
         let proposed = match self.needs_pieces(&command, cost) || self.evicts_many(&command, cost) {
             true => Box::pin(self.propose_in_steps(command, cost, deadline)).await,
             false => self.proposer.propose(command, cost.steps, priority, deadline).await,

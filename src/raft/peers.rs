@@ -18,18 +18,15 @@
 //! Not here: checking the headers of others (`handshake`), and the stream of frequent calls
 //! (`connection`, `calls`).
 
-mod calls;
+pub(super) mod calls;
 pub(super) mod client;
-mod connection;
+pub(super) mod connection;
 pub mod handshake;
 pub(super) mod hello;
-pub(super) mod host;
-mod lifeline;
-pub(super) mod port;
-pub(super) mod relay;
+pub(super) mod lifeline;
+pub(super) mod membership_request;
+pub(super) mod messages;
 pub(super) mod round_trips;
-pub(super) mod service;
-pub(super) mod streams;
 
 use std::{
     collections::HashMap,
@@ -54,7 +51,7 @@ use self::{
     lifeline::PeerConnector,
     round_trips::RoundTrips,
 };
-use super::{clock::SlewedClock, replication::leader_runs::Runner};
+use super::{clock::SlewedClock, transactions::leader_runs::Runner};
 use crate::{
     net::{Connector, DialTls, Resolver, UnaryCall},
     proto::{
@@ -390,6 +387,26 @@ impl Peers {
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
             .connect_with_connector_lazy(PeerConnector { connector, has_lifelines }))
+    }
+
+    /// Checks that an answer comes from the incarnation that was asked, and from its latest start.
+    /// Only then a vote or an acknowledgement counts: a copy of the member's data directory may run
+    /// at its address.
+    pub(crate) fn check_answer(
+        &self,
+        target: u64,
+        from: Option<pb::Identity>,
+    ) -> Result<(), String> {
+        let from = from.ok_or("the answer has no sender")?;
+        let checked =
+            NodeIdentity::try_from(from).and_then(|from| self.boots().answered(target, &from));
+        checked.map_err(|refusal| {
+            tracing::warn!(
+                reason = refusal.reason(),
+                "ignored an answer from the wrong node: {refusal}"
+            );
+            refusal.to_string()
+        })
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! The first node creates the Secret, so an installation needs no preparation. If an operator
 //! deletes the Secret, the next node to notice creates new credentials, which also accept the
-//! previous ones (`credentials::rotation`).
+//! previous ones (`credentials::rotation`). If an operator sets its key `rotate`, the next node
+//! takes that step of a rotation ([`KeyFiles::rotated`]).
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -77,8 +78,14 @@ impl CredentialsCopy {
             );
             keys = self.secret.read().await.map_err(|error| unavailable(&error))?;
         }
-        let keys =
-            keys.ok_or_else(|| unavailable(&"the Secret with the credentials was deleted"))?;
+        if let Some(present) = &keys
+            && self.rotate(present).await
+        {
+            keys = self.secret.read().await.map_err(|error| unavailable(&error))?;
+        }
+        let keys = keys
+            .ok_or_else(|| unavailable(&"the Secret with the credentials was deleted"))?
+            .in_use();
         if Some(&keys) == copied.as_ref() {
             return Ok(());
         }
@@ -87,6 +94,18 @@ impl CredentialsCopy {
         written.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
             unavailable(&format!("cannot write the credentials to {}: {error}", self.dir.display()))
         })
+    }
+
+    /// Takes the step of a rotation that the Secret asks for. Returns whether it may have changed.
+    async fn rotate(&self, present: &KeyFiles) -> bool {
+        let next = present.rotated(|| KeyFiles::make_for(&self.tls_name, &self.hosts));
+        let next = next.inspect_err(|error| tracing::error!(%error, "the credentials stay"));
+        let Ok(Some(next)) = next else { return false };
+        match self.secret.replace(present, &next).await {
+            Ok(()) => tracing::info!("rotated the credentials, unless another node was faster"),
+            Err(error) => tracing::warn!(%error, "this node has not rotated the credentials"),
+        }
+        true
     }
 
     /// The credentials in the directory.
@@ -113,6 +132,13 @@ mod tests {
         async fn read(&self) -> Result<Option<KeyFiles>, ApiError> {
             let (keys, answers) = self.0.lock().clone();
             if answers { Ok(keys) } else { Err(ApiError::Unreachable("down".into())) }
+        }
+
+        async fn replace(&self, before: &KeyFiles, after: &KeyFiles) -> Result<(), ApiError> {
+            if let Some(keys) = self.0.lock().0.as_mut().filter(|keys| *keys == before) {
+                *keys = after.clone();
+            }
+            Ok(())
         }
 
         async fn create(&self, keys: &KeyFiles) -> Result<(), ApiError> {
@@ -161,6 +187,18 @@ mod tests {
         assert!(second != first);
         assert!(second.texts()["token"].ends_with(&first.texts()["token"]));
         assert_eq!(KeyFiles::read(dirs[1].path()).unwrap(), second);
+
+        // An operator asks for new tokens, and both nodes notice it.
+        let step = ("rotate".into(), "add-tokens".into());
+        let asked = second.texts().clone().into_iter().chain([step]);
+        secret.0.lock().0 = Some(asked.collect());
+        let (one, other) = tokio::join!(nodes[0].copy(), nodes[1].copy());
+        one.and(other).unwrap();
+        let third = KeyFiles::read(dirs[0].path()).unwrap();
+        assert_eq!(third.texts()["ca.crt"], second.texts()["ca.crt"]);
+        let added = third.texts()["token"].strip_prefix(&second.texts()["token"]);
+        assert_eq!(added.map(|text| text.lines().count()), Some(1));
+        assert_eq!(KeyFiles::read(dirs[1].path()).unwrap(), third);
     }
 
     #[tokio::test(start_paused = true)]

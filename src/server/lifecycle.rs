@@ -60,6 +60,7 @@ pub(super) struct Lifecycle {
     pub(super) metrics: Arc<Metrics>,
     pub(super) history: History,
     pub(super) placement: Arc<PlacementDriver>,
+    pub(super) pubsub: Arc<crate::service::PubSub>,
     pub(super) booted_before: bool,
     /// The requests of `larder recover`.
     pub(super) recovery_asked: mpsc::Receiver<RecoveryRequest>,
@@ -160,12 +161,14 @@ impl Lifecycle {
             background
                 .spawn(self.placement.clone().keep_spread(self.config.spread_keyspaces.clone()));
         }
+        background.spawn(self.pubsub.clone().run(node.clone()));
         background.spawn(maintenance::compact_log(node.clone()));
         background.spawn(maintenance::evict_old_entries(node.clone()));
         background.spawn(crate::service::defragment(node.clone()));
         background.spawn(crate::service::trim_history(node.clone()));
         background.spawn(maintenance::advance_clock(node.clone()));
-        background.spawn(raft::keep_clock(self.peers.clone(), self.config.data_dir.clone()));
+        let (keeper, dir) = (self.peers.clone(), self.config.data_dir.clone());
+        background.spawn(async move { raft::keep_clock(keeper.clock(), dir).await });
         background.spawn(maintenance::discover_client_addresses(self.host.clone(), node.clone()));
         background.spawn(event_recorder::run(
             node.clone(),

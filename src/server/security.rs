@@ -12,7 +12,7 @@ use tokio::{
 use super::credentials_secret::CredentialsCopy;
 use crate::{
     config::{Plaintext, ServeConfig},
-    credentials::NodeKeys,
+    credentials::{NodeKeys, is_dns_name},
     error::Result,
     kubernetes,
     net::{DialTls, HostPort, PortTls},
@@ -56,9 +56,11 @@ impl Security {
                 of_shards.map(|address: HostPort| address.host.trim_end_matches('.').to_owned());
             let future =
                 config.domain().map(|own| domains_of_all_shards(&own, config.settings.shard));
-            let domains: BTreeSet<String> =
-                of_shards.chain(config.domain()).chain(future.unwrap_or_default()).collect();
-            let hosts = domains.iter().map(|domain| format!("*.{domain}")).collect();
+            let present: BTreeSet<String> = of_shards.chain(config.domain()).collect();
+            let mut hosts: Vec<_> = present.iter().flat_map(|it| names_of_replicas(it)).collect();
+            let domains: BTreeSet<_> =
+                present.into_iter().chain(future.unwrap_or_default()).collect();
+            hosts.extend(domains.iter().map(|domain| format!("*.{domain}")));
             let keys = CredentialsCopy { secret, dir, tls_name: config.tls_name.clone(), hosts };
             keys.wait().await;
             serving.spawn(keys.follow());
@@ -136,6 +138,16 @@ fn domains_of_all_shards(domain: &str, shard: u32) -> Vec<String> {
     valid.map(|service| format!("{service}.{rest}")).collect()
 }
 
+/// The names of the Service that the Helm chart gives to the read replicas of the shard with this
+/// `domain`: the whole name, and the shorter ones that a pod's search list completes.
+fn names_of_replicas(domain: &str) -> Vec<String> {
+    let Some((shard, rest)) = domain.split_once("-headless.") else { return Vec::new() };
+    let whole = format!("{shard}-replica.{rest}");
+    let shorter = whole.match_indices('.').take(3).map(|(end, _)| whole[..end].to_owned());
+    // No DNS name ends in a label of digits, but a namespace may be one.
+    shorter.chain([whole.clone()]).filter(|name| is_dns_name(name)).collect()
+}
+
 /// Polls Kubernetes for the keys that sign service account tokens, if a role has such an account.
 /// The last keys stay in use while the API server is unreachable.
 async fn follow_accounts(access: Arc<Access>, tls_name: String) {
@@ -185,6 +197,17 @@ fn log_refusal(logged_at: &Mutex<Option<Instant>>, why: &str) {
 mod tests {
     use super::*;
     use crate::credentials::KeyFiles;
+
+    #[test]
+    fn the_service_of_the_read_replicas_has_all_its_names() {
+        let names = names_of_replicas("a-headless.ns.svc.local");
+        assert_eq!(
+            names,
+            ["a-replica", "a-replica.ns", "a-replica.ns.svc", "a-replica.ns.svc.local"]
+        );
+        assert!(names_of_replicas("nodes.example.org").is_empty());
+        KeyFiles::make_for("a.123.svc", &names_of_replicas("a-headless.123.svc")).unwrap();
+    }
 
     #[tokio::test]
     async fn the_certificate_of_any_shard_covers_those_that_are_added_later() {

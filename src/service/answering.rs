@@ -21,12 +21,13 @@ use tonic::body::Body;
 
 use crate::{
     admission::{
-        Admission, Connection, ITEM_BYTES, ResponsePermit, WorkBudget, event_loop, offload,
+        Admission, Connection, ITEM_BYTES, ResponsePermit, WorkQuota, event_loop, offload,
     },
     error::{Error, Rejection, Result},
     observe::{Metrics, Parents},
     proto::link::{self as pb, Call, Reply, call::Request},
     raft::number_forwarded,
+    raft::{MessageCall, Purpose, with_tags},
     service::{
         BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, Overflow, Published,
         Routed, Router, TxnResult,
@@ -270,7 +271,7 @@ impl Answering {
     async fn read(&self, read: pb::Read, stream: &ReplyStream, ctx: Ctx) -> Result<EncodedResult> {
         let overflow = if read.defers { Overflow::Defer } else { Overflow::Refuse };
         let mut left = read.value_bytes as usize;
-        let mut work = WorkBudget::for_caller(&self.admission.work, read.offered_bytes);
+        let mut work = WorkQuota::for_caller(&self.admission.work, read.offered_bytes);
         let weight = read.reads.len() * ITEM_BYTES;
         let group = offload(weight, || group_of(read))?;
         let done = self.frontend.execute_in_turn(group, &mut left, overflow, &mut work, ctx).await;
@@ -290,7 +291,7 @@ impl Answering {
     async fn permit_for(
         &self,
         bytes: usize,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         stream: &ReplyStream,
     ) -> Option<ResponsePermit> {
         let is_covered = work.covers(bytes);
@@ -341,7 +342,7 @@ impl Answering {
                 let run = router.run_redis.get().ok_or_else(|| {
                     Error::Unavailable("the node serves no Redis clients; give it a port".into())
                 })?;
-                let mut work = WorkBudget::for_caller(&self.admission.work, command.offered_bytes);
+                let mut work = WorkQuota::for_caller(&self.admission.work, command.offered_bytes);
                 let connection = Arc::clone(&stream.connection);
                 let answer = run(command, write_number, connection, &mut work, ctx).await;
                 debug_assert!(
@@ -357,17 +358,17 @@ impl Answering {
                 let permit = self.permit_for(bytes, &mut work, stream).await;
                 return Ok((offload(bytes, move || encode(&answer)), permit));
             }
-            Request::Words(pb::Words { from, words }) => {
+            Request::Words(pb::Words { from, words, .. }) => {
                 let unknown = || Error::Unavailable("the node does not know these words".into());
                 let words = router.host.answer_redis(from, &words).ok_or_else(unknown)?;
-                encode(&pb::Words { from: 0, words })
+                encode(&pb::Words { words, ..Default::default() })
             }
-            Request::Publish(pb::Words { words, .. }) => {
-                let message = |pair: &[Bytes]| Published {
-                    channel: pair[0].clone(),
-                    message: pair[1].clone(),
-                };
-                router.host.deliver(words.chunks_exact(2).map(message).collect()).await;
+            Request::Publish(pb::Words { words, tags, .. }) => {
+                let mut words = words.into_iter();
+                let next = || Some(Published { channel: words.next()?, message: words.next()? });
+                let messages = with_tags(std::iter::from_fn(next), &tags);
+                let call = MessageCall { purpose: Purpose::Deliver, messages };
+                router.host.answer_messages(call).await?;
                 Bytes::new()
             }
             Request::LearnFrom(shard) => {

@@ -23,12 +23,12 @@ use super::{
     txn::{batch_queues::BatchQueues, retry_queue::RetryQueues},
 };
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     error::{Bounded, Error, Rejection, Result},
     observe::{Limit, Metrics},
     state::{
-        Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Query, ValueLimit,
-        Versioned, WriteNumber, database_id, is_database,
+        Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Query,
+        RESTORED_METADATA_LEVEL, ValueLimit, Versioned, WriteNumber, database_id, is_database,
     },
     time::UnixMillis,
 };
@@ -223,8 +223,13 @@ impl Frontend {
     pub(crate) fn write_in_any_slots(
         &self,
         write: Write,
-        ctx: Ctx,
+        mut ctx: Ctx,
     ) -> impl Future<Output = Result<(u32, Applied)>> {
+        if ctx.restored_metadata > 0
+            && !self.all_have_level(&write.keyspace, RESTORED_METADATA_LEVEL)
+        {
+            ctx.restored_metadata = 0;
+        }
         Self::write_to(&*self.cache, write, ctx)
     }
 
@@ -234,7 +239,9 @@ impl Frontend {
         Write { keyspace, session, operation }: Write,
         ctx: Ctx,
     ) -> impl Future<Output = Result<(u32, Applied)>> {
-        Self::write_command(cache, keyspace, Command { session, ..Command::new(operation) }, ctx)
+        let Ctx { restored_metadata, .. } = ctx;
+        let command = Command { session, restored_metadata, ..Command::new(operation) };
+        Self::write_command(cache, keyspace, command, ctx)
     }
 
     /// Resolves the keyspace's name, and writes `command` there. Retries as `write` describes.
@@ -352,7 +359,7 @@ impl Frontend {
                 let one = (key.clone(), None, ValuePart::Whole).into();
                 let (of, reads) = (ReadScope { keyspace: &keyspace, consistency }, [&one]);
                 // One value has a limit of its own.
-                let (mut all, mut work) = (usize::MAX, WorkBudget::default());
+                let (mut all, mut work) = (usize::MAX, WorkQuota::default());
                 let limit = ValueAllowance { value_bytes: &mut all, overflow: Overflow::Refuse };
                 let read = self.read_elsewhere(shard, of, &reads, limit, &mut work, left);
                 let done = Box::pin(read).await?;

@@ -34,6 +34,7 @@ mod node;
 mod operations;
 pub mod outcomes;
 mod placement;
+mod pubsub;
 pub mod queries;
 mod replica;
 mod request;
@@ -50,9 +51,9 @@ pub use node::maintenance;
 pub use crate::context::{Ctx, RoleId};
 pub use crate::raft::is_disk_full;
 pub use crate::raft::{
-    AnswerRedis, Deliver, Member, NumberedTxn, Published, RaftStatus, Recovered, Role, RunTxns,
-    Tail, TxnResult,
+    AnswerRedis, Member, NumberedTxn, RaftStatus, Recovered, Role, RunTxns, Tail, TxnResult,
 };
+pub use crate::state::Published;
 pub use answering::Answering;
 pub use atomic_read::AtomicRead;
 pub use auth::access::{Access, AccountCheck, CredentialLifetime, Login};
@@ -96,6 +97,7 @@ pub use placement::{
     ActiveSetting, DeclaredSpread, KeyspaceMove, PlacedKeyspace, PlacementDriver, RecoveryPlan,
     ShardStatus, SpreadOptions, SpreadProgress,
 };
+pub use pubsub::{Deliver, PubSub};
 pub use replica::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
 pub use replica::staging::stage;
 pub use request::{

@@ -4,10 +4,11 @@
 use std::{fs, io, net::SocketAddr, path::Path, sync::Arc};
 
 use axum::{Router, serve::Listener};
+use larder_client::credentials::tls::provider;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer},
+    rustls::{ServerConfig, pki_types::PrivateKeyDer},
     server::TlsStream,
 };
 
@@ -23,7 +24,7 @@ impl ApiServer {
     pub async fn start(app: Router) -> Self {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -193,14 +193,14 @@ impl Installation {
     pub async fn balanced(&self, name: &str) {
         let name = if name.is_empty() { "default" } else { name };
         // A list costs about as much as a move.
-        let mut turns = interval(Duration::from_millis(250));
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(Duration::from_millis(250));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for client in self.nodes().filter(|node| node.runs()).map(only) {
             let mut least = (true, u32::MAX);
             // The patience is for each move, because a busy machine takes long for all of them.
             while least != (false, 0) {
                 least = eventually(&format!("a move of {name}"), PATIENCE, async || {
-                    turns.tick().await;
+                    ticks.tick().await;
                     let spread = client.call(pb::ListShardsRequest {}).await?.spread;
                     let found = spread.iter().find(|one| one.name == name);
                     let left = found.map(|one| (!one.done, one.moves_left));

@@ -178,7 +178,7 @@ static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
         (folder.join("machine.so"), folder.join(format!("machine-{}.so", std::process::id())));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/machine.c");
     let compiled = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"])
+        .args(["-std=gnu23", "-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"])
         .args([new.as_os_str(), source.as_ref()])
         .status();
     assert!(compiled.unwrap().success(), "cc could not compile {source}");

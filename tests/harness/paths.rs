@@ -1,7 +1,7 @@
 //! The binary under test, and the directory for its files.
 //!
 //! Cargo passes these paths only to the test binaries. So this crate derives them from the path of
-//! the running one, which is `TARGET/PROFILE/deps/NAME`.
+//! the running one, which is `TARGET/PROFILE/build/PACKAGE/HASH/out/NAME`.
 
 use std::{env, fs, path::PathBuf};
 
@@ -9,7 +9,7 @@ use std::{env, fs, path::PathBuf};
 const BINARY_VARIABLE: &str = "LARDER_BIN";
 
 fn profile_dir() -> PathBuf {
-    env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+    env::current_exe().unwrap().ancestors().nth(5).unwrap().to_owned()
 }
 
 /// The `larder` binary.

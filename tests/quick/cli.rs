@@ -365,6 +365,10 @@ async fn keyspaces_are_created_listed_changed_and_dropped() {
         (&limits["cap_bytes"], &limits["fixed"]["key_bytes"]),
         (&json!(1_073_741_824), &json!(4096))
     );
+    for name in limits["fixed"].as_object().unwrap().keys() {
+        let row = text.lines().find(|row| row.starts_with(&format!("{name} "))).unwrap();
+        assert!(row.split_whitespace().count() > 3, "this limit is not explained: {row}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

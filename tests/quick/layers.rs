@@ -60,6 +60,7 @@ const WHOLE_CRATES: &[(&str, &[&str])] =
 
 /// Allowed imports within a layer, as (importing module, imported module).
 const PAIRS: &[(&str, &str)] = &[
+    ("context", "planted"),
     ("observe", "error"),
     ("observe", "time"),
     ("time", "error"),
@@ -88,10 +89,7 @@ const ONLY_IN: &[(&[&str], &[&str])] = &[
 /// Crates that only these modules may name.
 const CRATES: &[(&str, &[&str])] = &[
     // Everything else names `crate::client`.
-    (
-        "larder_client",
-        &["admission", "error", "history", "credentials", "net", "proto", "raft", "service"],
-    ),
+    ("larder_client", &["admission", "credentials", "net", "proto", "raft", "service"]),
     ("openraft", &["raft"]),
     ("sled", &["history"]),
     ("tokio_rustls", &["admission", "credentials", "kubernetes", "net"]),
@@ -116,7 +114,9 @@ const BANNED_IN_STATE: &[&[&str]] = &[
 /// Words that the pure state may not use, whatever their path.
 const BANNED_WORDS_IN_STATE: &[&str] = &["Instant", "SystemTime", "async", "await", "f32", "f64"];
 /// Scores are floats. IEEE 754 fixes the results of what this file does with them.
-const FLOATS_IN_STATE: (&str, &str) = ("crates/state/src/elements/score.rs", "f64");
+const SCORE_FILE: &str = "crates/state/src/elements/score.rs";
+/// The one banned word that [`SCORE_FILE`] may use.
+const SCORE_TYPE: &str = "f64";
 /// Unordered collections need a comment in the pure state that says why their order has no effect.
 const UNORDERED: &[&str] = &["HashMap", "HashSet", "RandomState"];
 const UNORDERED_PERMIT: &str = "lookup only:";
@@ -397,7 +397,7 @@ fn impurities(source: &Source) -> Vec<String> {
     let mut wrong = Vec::new();
     for token in source.tokens() {
         let text = token.text.as_str();
-        let is_score = source.path == Path::new(FLOATS_IN_STATE.0) && text == FLOATS_IN_STATE.1;
+        let is_score = source.path == Path::new(SCORE_FILE) && text == SCORE_TYPE;
         if BANNED_WORDS_IN_STATE.contains(&text) && !is_score {
             wrong
                 .push(source.violation(token.line, &format!("`{text}` in `state`, which is pure")));
@@ -878,57 +878,98 @@ const SERVICE_LAYERS: &[&[&str]] = &[
     &["cache", "request", "atomic_read", "queries", "outcomes", "response"],
     &["replica"],
     &["routing"],
-    &["placement"],
+    &["placement", "pubsub"],
     &["frontend", "operations", "txn", "cross_shard"],
     &["node"],
     &["auth", "monitoring"],
     &["answering", "streams"],
 ];
 
-/// The upward imports in a file of `src/service`. `root` is its `mod.rs`, which re-exports names.
-fn service_violations(source: &Source, root: &[Named]) -> Vec<String> {
-    let rank = |name: &str| SERVICE_LAYERS.iter().position(|layer| layer.contains(&name));
-    let rank_of_export = |name: &String| {
-        let exports = root.iter().filter(|named| named.path.last() == Some(name));
-        exports.filter_map(|named| rank(&named.path[0])).min()
-    };
-    let inside = source.path.strip_prefix("src/service").unwrap();
-    let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
-    if module == "mod" {
-        return Vec::new();
+/// The same for `src/raft`.
+const RAFT_LAYERS: &[&[&str]] = &[
+    &["types", "runtime", "options", "convert"],
+    &["quorum", "lease_rules", "window", "error_texts", "milestones"],
+    &["clock"],
+    &["transactions"],
+    &["divergence"],
+    &["peers"],
+    &["storage"],
+    &["reads"],
+    &["replication"],
+    &["leadership"],
+    &["node"],
+];
+
+/// A folder of `src` whose modules have layers of their own.
+struct Layered {
+    name: &'static str,
+    layers: &'static [&'static [&'static str]],
+    /// The paths in its `mod.rs`, which re-exports names.
+    root: Vec<Named>,
+}
+
+impl Layered {
+    /// Asserts that no file imports upward, and that each planted file has so many violations.
+    fn check(
+        name: &'static str,
+        layers: &'static [&'static [&'static str]],
+        planted: &[(&str, &str, usize)],
+    ) {
+        let sources = files_of(&format!("src/{name}"), is_rust);
+        let is_root = |source: &&Source| source.path.ends_with(format!("src/{name}/mod.rs"));
+        let folder = Self { name, layers, root: paths(sources.iter().find(is_root).unwrap()) };
+        let wrong: Vec<_> = sources.iter().flat_map(|source| folder.violations(source)).collect();
+        assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+        for &(path, text, count) in planted {
+            let found = folder.violations(&Source::new(format!("src/{name}/{path}"), text));
+            assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
+        }
     }
-    let Some(own_rank) = rank(module) else {
-        return vec![source.violation(0, &format!("add `{module}` to SERVICE_LAYERS"))];
-    };
-    let as_crate = Source::new(Path::new("src").join(inside), source.text.as_str());
-    let mut wrong = Vec::new();
-    for (named, relative) in paths(source).iter().zip(paths(&as_crate)) {
-        let target = if starts_with(&named.path, &["crate", "service"]) {
-            named.path.get(2)
-        } else {
-            relative.path.get(1).filter(|_| named.path[0] == "super" && relative.path[0] == "crate")
+
+    /// The upward imports in one of its files.
+    fn violations(&self, source: &Source) -> Vec<String> {
+        let rank = |name: &str| self.layers.iter().position(|layer| layer.contains(&name));
+        let rank_of_export = |name: &String| {
+            let exports = self.root.iter().filter(|named| named.path.last() == Some(name));
+            exports.filter_map(|named| rank(&named.path[0])).min()
         };
-        let shown = named.path.join("::");
-        // `Cache` hands out the router, which is built on a cache itself.
-        let target = target.filter(|name| module != "cache" || *name != "Router");
-        if target.and_then(|name| rank(name).or_else(|| rank_of_export(name))) > Some(own_rank) {
-            wrong.push(source.violation(named.line, &format!("`{shown}` is above `{module}`")));
+        let inside = source.path.strip_prefix(Path::new("src").join(self.name)).unwrap();
+        let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+        // A test may connect several layers.
+        if module == "mod" || inside.ends_with("tests.rs") {
+            return Vec::new();
         }
-        // Shards call each other's gRPC methods for streams.
-        if starts_with(&named.path, &["crate", "proto", "v1"]) && module != "streams" {
-            wrong.push(source.violation(named.line, &format!("only `streams` may name `{shown}`")));
+        let Some(own_rank) = rank(module) else {
+            return vec![source.violation(0, &format!("give `{module}` a layer in layers.rs"))];
+        };
+        let as_crate = Source::new(Path::new("src").join(inside), source.text.as_str());
+        let mut wrong = Vec::new();
+        for (named, relative) in paths(source).iter().zip(paths(&as_crate)) {
+            let target = if starts_with(&named.path, &["crate", self.name]) {
+                named.path.get(2)
+            } else {
+                let is_inside = named.path[0] == "super" && relative.path[0] == "crate";
+                relative.path.get(1).filter(|_| is_inside)
+            };
+            let shown = named.path.join("::");
+            // `Cache` hands out the router, which is built on a cache itself.
+            let target = target.filter(|name| module != "cache" || *name != "Router");
+            if target.and_then(|name| rank(name).or_else(|| rank_of_export(name))) > Some(own_rank)
+            {
+                wrong.push(source.violation(named.line, &format!("`{shown}` is above `{module}`")));
+            }
+            // Shards call each other's gRPC methods for streams.
+            if starts_with(&named.path, &["crate", "proto", "v1"]) && module != "streams" {
+                let what = format!("only `streams` may name `{shown}`");
+                wrong.push(source.violation(named.line, &what));
+            }
         }
+        wrong
     }
-    wrong
 }
 
 #[test]
 fn the_service_imports_only_from_lower_layers() {
-    let sources = files_of("src/service", is_rust);
-    let root = paths(sources.iter().find(|it| it.path == Path::new("src/service/mod.rs")).unwrap());
-    let wrong: Vec<_> = sources.iter().flat_map(|it| service_violations(it, &root)).collect();
-    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
-
     let planted = [
         ("routing/a.rs", "use crate::service::PlacementDriver;", 1),
         ("replica/a.rs", "use super::super::routing::link::Link;", 1),
@@ -937,10 +978,17 @@ fn the_service_imports_only_from_lower_layers() {
         ("elsewhere.rs", "", 1),
         ("txn/a.rs", "use crate::service::{Cache, Frontend, Router};", 0),
     ];
-    for (path, text, count) in planted {
-        let found = service_violations(&Source::new(format!("src/service/{path}"), text), &root);
-        assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
-    }
+    Layered::check("service", SERVICE_LAYERS, &planted);
+}
+
+#[test]
+fn raft_imports_only_from_lower_layers() {
+    let planted = [
+        ("storage/a.rs", "use crate::raft::Node;", 1),
+        ("peers.rs", "use super::reads::acks::Acks;", 1),
+        ("node/a.rs", "use crate::raft::{Peers, storage::log};", 0),
+    ];
+    Layered::check("raft", RAFT_LAYERS, &planted);
 }
 
 /// The files of `src/api` that show the topology or the status of shards, or administer them.

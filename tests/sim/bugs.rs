@@ -105,6 +105,15 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::EmptyAdoption => judges(Judge::Adoption),
         Bug::IgnoredWatch => judges(Judge::Transactions),
         Bug::LateExpiry => judges(Judge::Expiry),
+        Bug::UnorderedMessages => judges(Judge::Messages) && has_copies && plan.keeps_owners(),
+        Bug::AbandonedPop => plan.drills && judges(Judge::Workers),
+        Bug::AbortedChanges => judges(Judge::Watch),
+        Bug::UnmovedRenewals => judges(Judge::Renewals) && does(Operation::Move),
+        // If something has expired, a new leader's reads wait for its first entry anyway.
+        Bug::EarlyReads => {
+            let expires = [Judge::Expiry, Judge::Locks, Judge::Renewals].into_iter().any(judges);
+            plan.drills && plan.round_trip_ms > 0 && !plan.promises && !expires
+        }
         Bug::NextLevel => return None,
     })
 }

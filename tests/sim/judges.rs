@@ -20,12 +20,12 @@ use super::{
     eviction::{self, Bound},
     list_searches, locks, messages, pages, pending, pick, pipelines, places,
     plan::Plan,
-    roles,
+    renewals, roles,
     scripts::{Endpoint, Scripts},
     transactions,
     values::Values,
     watch::Watch,
-    workers,
+    workers::Workers,
 };
 use crate::{
     harness::{Failure, Installation, PATIENCE, Rpc, converges, only, within},
@@ -75,7 +75,7 @@ pub enum Judge {
     ListSearches,
     /// The summary of a stream's pending entries agrees with their list.
     Pending,
-    /// A published message comes at most once.
+    /// A published message comes at most once, and in its order.
     Messages,
     /// The operations of a gRPC pipeline keep their order.
     Pipelines,
@@ -87,7 +87,9 @@ pub enum Judge {
     Values,
     /// A lock that expires passes to one waiter, and the old token is void.
     Locks,
-    /// A worker gets its job whole and once, unless the outcome is unknown.
+    /// A lock or a fill lease lasts as long as its last renewal says, also through a move.
+    Renewals,
+    /// A worker gets its job whole and once, or the job goes back.
     Workers,
     /// `WATCH` aborts, all nodes know stored code, and a failed script writes nothing.
     Transactions,
@@ -138,6 +140,8 @@ pub struct Judges {
     scripts: Scripts,
     pub values: Values,
     watch: Watch,
+    pub workers: Workers,
+    keeps_owners: bool,
     bound: Bound,
     unused_database: Cell<u32>,
     last_backup: RefCell<Vec<u8>>,
@@ -165,6 +169,8 @@ impl Judges {
             scripts: Scripts::default(),
             values: Values::new(plan.large_values.clone()),
             watch: Watch::new(plan.recoveries || plan.moves_keyspaces()),
+            workers: Workers::new(all),
+            keeps_owners: plan.keeps_owners(),
             bound: Bound::of(plan),
             unused_database: Cell::new(plan.databases),
             last_backup: RefCell::default(),
@@ -268,6 +274,13 @@ impl Judges {
             Judge::Pending => {
                 timeout(3 * ATTEMPT, pending::judge(socket(), socket())).await.ok()?
             }
+            Judge::Messages if self.keeps_owners && random_ratio(2, 3) => {
+                // Without a leader, plain messages have only the order of their node.
+                let calm_since = self.calm_since.get().filter(|_| self.shards == 1);
+                let is_calm = || calm_since.is_some() && calm_since == self.calm_since.get();
+                let step = messages::judge_order([(); 3].map(|()| socket()), is_calm);
+                timeout(2 * ATTEMPT, step).await.ok()?
+            }
             Judge::Messages => timeout(ATTEMPT, messages::judge(socket(), socket())).await.ok()?,
             Judge::Pipelines => timeout(ATTEMPT, pipelines::judge(self.client())).await.ok()?,
             Judge::Backups => {
@@ -280,9 +293,8 @@ impl Judges {
                 self.values.judge(self.endpoint(), self.client(), has_faults).await
             }
             Judge::Locks => timeout(locks::STEP, locks::judge(three_clients())).await.ok()?,
-            Judge::Workers => {
-                timeout(3 * ATTEMPT, workers::judge(socket(), socket())).await.ok()?
-            }
+            Judge::Renewals => renewals::judge(three_clients()).await,
+            Judge::Workers => self.workers.judge(socket(), socket()).await,
             Judge::Transactions => {
                 timeout(2 * ATTEMPT, transactions::judge(socket(), socket())).await.ok()?
             }
@@ -496,7 +508,7 @@ fn write_of_both_keys() -> String {
     format!("EVAL \"{script}\" {keys} {}", value.repeat(random_range(1..100)))
 }
 
-fn at_level(level: pb::Consistency, request: pb::GetRequest) -> pb::GetRequest {
+pub fn at_level(level: pb::Consistency, request: pb::GetRequest) -> pb::GetRequest {
     let read = Some(pb::ReadOptions { consistency: level.into(), ..Default::default() });
     pb::GetRequest { read, ..request }
 }

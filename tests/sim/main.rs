@@ -20,6 +20,7 @@ mod command_line;
 mod contents;
 mod copies;
 mod databases;
+mod elections;
 mod eviction;
 mod failover;
 mod faults;
@@ -37,10 +38,12 @@ mod places;
 mod plan;
 mod progress;
 mod recovery;
+mod renewals;
 mod rig;
 mod roles;
 mod scripts;
 mod shards;
+mod slow_pops;
 mod spread_drop;
 mod transactions;
 mod traps;
@@ -57,7 +60,7 @@ use tokio::time::Instant;
 
 use self::{
     faults::Fault,
-    judges::Judges,
+    judges::{Judge, Judges},
     milestones::Milestone,
     operations::Operation,
     plan::{Length, Plan},
@@ -88,13 +91,25 @@ fn known_events() -> String {
     let traps = Milestone::ALL.iter().map(|milestone| format!("At{milestone:?}"));
     let names: Vec<_> =
         faults.chain(operations.map(|one| format!("{one:?}"))).chain(traps).collect();
-    let others = "ChangeLimits ScaleVoters Recover DropSpread SlowReturn LongFaults";
-    format!("{} {others} Failover MinorityFaults SplitPair LostQuorum", names.join(" "))
+    let others = "ChangeLimits ScaleVoters Recover DropSpread SlowReturn LongFaults SlowPops";
+    format!("{} {others} Election Failover MinorityFaults SplitPair LostQuorum", names.join(" "))
 }
 
 async fn round(number: usize, rig: &mut Rig, plan: &Plan, judges: &Judges) {
     judges.set_calm(false);
     let is_drill = plan.drills && number % 2 == 1;
+    let has_workers = plan.judges.contains(&Judge::Workers);
+    if is_drill
+        && has_workers
+        && let Some(target) = Target::find(rig).await
+    {
+        slow_pops::judge(rig, &target).await;
+        rig.heal().await;
+    }
+    if is_drill && let Some(target) = Target::find(rig).await {
+        elections::judge(rig, &target).await;
+        rig.heal().await;
+    }
     match if is_drill { Target::find(rig).await } else { None } {
         Some(target) if number % 4 == 3 => progress::judge(rig, &target).await,
         Some(target) => _ = failover::judge(rig, plan, &target).await,
@@ -186,6 +201,7 @@ async fn a_random_run() {
                 OptionFuture::from(has_installed.then(|| contents::assert_equal(&rig.all))),
             );
             assert_eq!(clients.violations(), [""; 0]);
+            judges.workers.assert_no_job_is_lost().await;
         }
     };
     tokio::select! {

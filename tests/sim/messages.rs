@@ -1,11 +1,13 @@
-//! The judge of Pub/Sub. A subscriber on any node gets each message at most once, and unchanged.
+//! The judge of Pub/Sub. A subscriber on any node gets each message at most once, unchanged, and in
+//! the order of the commands.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use rand::random;
+use futures::future::join_all;
+use rand::{random, random_range};
 use tokio::time::timeout;
 
-use super::judges::Step;
+use super::{judges::Step, pick};
 use crate::shards::resp::Redis;
 
 const MESSAGES: usize = 6;
@@ -35,4 +37,52 @@ pub async fn judge(publishing: &str, subscribing: &str) -> Step {
         }
     }
     due.is_empty().then_some(Ok(()))
+}
+
+/// Clients at two nodes count in a key, and publish the count in the same script. So the messages
+/// must rise. Then they take turns, also with plain messages, whose order counts if all `is_calm`.
+pub async fn judge_order([one, other, subscribing]: [&str; 3], is_calm: impl Fn() -> bool) -> Step {
+    let mut writers = [Redis::try_at(one, "1").await?, Redis::try_at(other, "1").await?];
+    let mut subscriber = Redis::try_at(subscribing, "0").await?;
+    let key = format!("count-{}", random::<u32>());
+    subscriber
+        .try_ask(&format!("SUBSCRIBE {key}"))
+        .await?
+        .starts_with("[subscribe")
+        .then_some(())?;
+    let script = || {
+        let publish =
+            "redis.call('PUBLISH', KEYS[1], redis.call('INCR', KEYS[1]) .. ' ' .. ARGV[1])";
+        let call = format!("EVAL \"{publish} redis.call('EXPIRE', KEYS[1], 60)\" 1 {key}");
+        // Under a shrunk threshold, a long message is deferred.
+        let call = format!("{call} {}", "x".repeat(pick(&[1, 1, 200])));
+        // With a PUBLISH of its own, a transaction runs at its client's node.
+        pick(&[&call, &format!("MULTI\n{call}\nPUBLISH unheard x\nEXEC")]).clone()
+    };
+    let count = async |writer: &mut Redis| {
+        for _ in 0..MESSAGES {
+            writer.try_ask(&script()).await.filter(|reply| !reply.starts_with('-'))?;
+        }
+        Some(())
+    };
+    join_all(writers.iter_mut().map(count)).await.into_iter().collect::<Option<()>>()?;
+    let mut sent = 2 * MESSAGES;
+    while is_calm() && sent < 3 * MESSAGES {
+        let writer = &mut writers[random_range(0..2)];
+        sent += 1;
+        let plain = format!("INCR {key}\nPUBLISH {key} \"{sent} plain\"");
+        let command = pick(&[&plain, &script()]).clone();
+        writer.try_ask(&command).await.filter(|reply| !reply.starts_with('-'))?;
+    }
+    let mut heard: Vec<usize> = Vec::new();
+    while let Ok(Some(found)) = timeout(LISTENING, subscriber.read()).await {
+        let found = found.to_string();
+        heard.push(found.strip_prefix("[message ")?.split(' ').nth(1)?.parse().ok()?);
+    }
+    let judged: Vec<_> =
+        heard.iter().filter(|count| is_calm() || **count <= 2 * MESSAGES).collect();
+    if !judged.is_sorted_by(|one, next| one < next) {
+        return Some(Err(format!("the counts came in the order {heard:?}")));
+    }
+    (heard.len() == sent).then_some(Ok(()))
 }

@@ -1,6 +1,11 @@
 //! The milestones that nodes report (`src/raft/milestones.rs`), and the judge of their votes.
 
-use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;
@@ -36,6 +41,12 @@ impl Milestone {
 /// The file with the reports of all processes of a node.
 pub fn file(node: &Node) -> PathBuf {
     node.log.with_extension("milestones")
+}
+
+/// How often the node with this file has started, or installed a snapshot.
+pub fn losses_of_memory(file: &Path) -> usize {
+    let reports = fs::read_to_string(file).unwrap_or_default();
+    reports.matches("Start").count() + reports.matches("Install").count()
 }
 
 fn read(node: &Node) -> String {

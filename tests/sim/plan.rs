@@ -151,6 +151,8 @@ impl Plan {
         if random_ratio(1, 2) && is_free {
             plan.limit_memory();
         }
+        let renews = random_ratio(1, if plan.moves_keyspaces() { 2 } else { 6 });
+        plan.judges.extend((renews && !plan.recoveries).then_some(Judge::Renewals));
         plan
     }
 
@@ -176,6 +178,11 @@ impl Plan {
 
     pub fn moves_keyspaces(&self) -> bool {
         self.operations.iter().any(|operation| Operation::OF_SHARDS.contains(operation))
+    }
+
+    /// Whether each key stays in the log of one cluster.
+    pub fn keeps_owners(&self) -> bool {
+        !self.recoveries && !self.moves_keyspaces()
     }
 
     pub fn rounds(&self) -> usize {

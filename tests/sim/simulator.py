@@ -66,7 +66,7 @@ def compile_c(output: Path, *arguments: str | Path) -> Path:
     if output.exists():
         return output
     new = output.with_suffix(f".{os.getpid()}")
-    flags = ["-O2", "-Wall", "-Werror", "-U_FORTIFY_SOURCE", "-fPIC"]
+    flags = ["-std=gnu23", "-O2", "-Wall", "-Werror", "-U_FORTIFY_SOURCE", "-fPIC"]
     subprocess.check_call(["cc", *flags, "-o", new, *arguments])
     return new.replace(output)
 
@@ -78,7 +78,7 @@ class Simulator:
         self.tests = cargo(target, "test", "--no-run", "--test", target, "--bench", "compare")
         inputs = [*sorted(KERNEL.iterdir()), MACHINE, Path(__file__)]
         checksum = zlib.crc32(b"".join(map(Path.read_bytes, inputs)))
-        home = self.tests.parents[2] / f"tmp/sim-{checksum:08x}"
+        home = self.tests.parents[5] / f"tmp/sim-{checksum:08x}"
         home.mkdir(parents=True, exist_ok=True)
         main = KERNEL / "launcher.c"
         sources = sorted(set(KERNEL.glob("*.c")) - {main})

@@ -1,12 +1,13 @@
 //! The judge of watches. One watch of a counter lasts for the whole run, and gets each value once
 //! and in order. It resumes at another node after each error, and sometimes without one.
+//! It gets nothing of a transaction that aborts.
 //!
 //! The judge leaves a stream only after it has delivered. So a stream that stays silent prevents
 //! all verdicts, which fails the run once the faults have ended.
 
 use std::time::Duration;
 
-use larder::proto::v1 as pb;
+use larder::proto::v1::{self as pb, batch_operation::Operation};
 use rand::random_ratio;
 use tokio::{sync::Mutex, time::Instant};
 use tonic::{Code, Status, Streaming};
@@ -14,7 +15,7 @@ use tonic::{Code, Status, Streaming};
 use super::judges::{ATTEMPT, Step};
 use crate::{
     harness::{Rpc, within},
-    shards::support::{bytes, ensure, increment, text},
+    shards::support::{bytes, ensure, increment, set, text},
 };
 
 const KEYSPACE: &str = "1";
@@ -48,6 +49,9 @@ impl Watch {
     /// Increments the counter, and follows the watch up to the sum. A timeout loses no response.
     pub async fn judge(&self, writer: &Rpc, next_node: &Rpc) -> Step {
         let (mut progress, begun) = (self.progress.lock().await, Instant::now());
+        if random_ratio(1, 3) && writer.send(within(ATTEMPT, aborting())).await.is_ok() {
+            return Some(Err("a transaction has incremented a text".into()));
+        }
         let written = writer.send(within(ATTEMPT, increment(KEYSPACE, KEY, None))).await.ok()?;
         while progress.last_value < written.value {
             let has_passed =
@@ -78,6 +82,18 @@ impl Watch {
         let may_end = self.may_lose_history || lag > HISTORY;
         ensure(may_end, format!("it lags by at most {lag:?}, and ends with {status}"))
     }
+}
+
+/// A transaction that increments the counter, and then aborts.
+fn aborting() -> pb::TxnRequest {
+    let text = format!("{{{KEY}}}text");
+    let then = [
+        Operation::Increment(increment("", KEY, None)),
+        Operation::Set(set("", &text, "no number")),
+        Operation::Increment(increment("", &text, None)),
+    ];
+    let then = then.map(|one| pb::BatchOperation { operation: Some(one) }).into();
+    pb::TxnRequest { keyspace: KEYSPACE.into(), then, ..Default::default() }
 }
 
 impl Progress {

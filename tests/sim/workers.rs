@@ -1,14 +1,24 @@
 //! Workers of Redis queues, and their judge. A worker gets its job whole, and takes no second one.
-//! Only an unknown outcome may cost a job; `failover` judges when there may be one.
+//! After an unknown outcome the job must be in its queue, unless docs/guarantees.md names the way
+//! in which it was lost. `failover` judges when there may be an unknown outcome.
 
-use std::time::Duration;
+use std::{cell::RefCell, path::PathBuf, time::Duration};
 
 use rand::{random, random_range};
+use tokio::time::timeout;
 
-use super::{judges::Step, payload::Payload, pick};
-use crate::shards::{
-    resp::{Redis, Reply},
-    support::{endure, ensure},
+use super::{
+    judges::{ATTEMPT, Step},
+    milestones,
+    payload::Payload,
+    pick,
+};
+use crate::{
+    harness::{Installation, PATIENCE, converges},
+    shards::{
+        resp::{Redis, Reply},
+        support::{endure, ensure},
+    },
 };
 
 /// All queues have this hash tag, and so one owner.
@@ -102,25 +112,88 @@ fn last_text(replies: &[Reply]) -> &str {
     }
 }
 
-/// A worker that blocks waits for a while before its job comes.
-pub async fn judge(producing: &str, working: &str) -> Step {
-    let database = pick(&["1", "2"]);
-    let mut producer = Redis::try_at(producing, database).await?;
-    let mut worker = Redis::try_at(working, database).await?;
-    let job = Job::new(pick(&Pop::ALL), Payload::small());
-    let delivery = if job.pop.blocks() {
-        let push = async {
-            endure(Duration::from_millis(random_range(0..1000))).await;
-            Job::push(&[&job], &mut producer).await.ok_or(None)
+/// A job whose worker got no answer.
+struct Unanswered {
+    job: Job,
+    reply: String,
+    socket: String,
+    database: &'static str,
+    /// [`Workers::losses_of_memory`] before the pop.
+    losses: usize,
+}
+
+pub struct Workers {
+    /// The Redis socket of each node, and its milestones.
+    nodes: Vec<(String, PathBuf)>,
+    has_shards: bool,
+    unanswered: RefCell<Vec<Unanswered>>,
+}
+
+impl Workers {
+    pub fn new(all: &Installation) -> Self {
+        let nodes = all.nodes().map(|node| (node.socket(3), milestones::file(node))).collect();
+        Self { nodes, has_shards: all.shards.len() > 1, unanswered: RefCell::default() }
+    }
+
+    /// How often a node has died or installed a snapshot, and so may have lost a job of a worker at
+    /// this socket. Another shard may lose the reply at any of its nodes.
+    fn losses_of_memory(&self, socket: &str) -> usize {
+        let nodes = self.nodes.iter().filter(|node| self.has_shards || node.0 == socket);
+        nodes.map(|(_, file)| milestones::losses_of_memory(file)).sum()
+    }
+
+    /// A worker that blocks waits for a while before its job comes. It never gives up on its pop.
+    pub async fn judge(&self, producing: &str, working: &str) -> Step {
+        let (database, losses) = (pick(&["1", "2"]), self.losses_of_memory(working));
+        let mut producer = timeout(ATTEMPT, Redis::try_at(producing, database)).await.ok()??;
+        let mut worker = timeout(ATTEMPT, Redis::try_at(working, database)).await.ok()??;
+        let job = Job::new(pick(&Pop::ALL), Payload::small());
+        let mut push =
+            async || timeout(2 * ATTEMPT, Job::push(&[&job], &mut producer)).await.ok()?;
+        let delivery = if job.pop.blocks() {
+            let push = async {
+                endure(Duration::from_millis(random_range(0..1000))).await;
+                push().await.ok_or(None)
+            };
+            let take = async { job.take(&mut worker).await.map_err(Some) };
+            tokio::try_join!(push, take).map(|((), delivery)| delivery)
+        } else {
+            push().await?;
+            job.take(&mut worker).await.map_err(Some)
         };
-        let take = async { job.take(&mut worker).await.map_err(Some) };
-        tokio::try_join!(push, take).map(|((), delivery)| delivery)
-    } else {
-        Job::push(&[&job], &mut producer).await?;
-        job.take(&mut worker).await.map_err(Some)
-    };
-    match delivery {
-        Ok(delivery) => (delivery == Delivery::Complete).then_some(Ok(())),
-        Err(wrong) => wrong.map(Err),
+        match delivery {
+            Ok(Delivery::Complete) => Some(Ok(())),
+            // The script keeps its job in no key.
+            Ok(Delivery::Unknown(_)) if job.pop == Pop::Script => None,
+            Ok(Delivery::Unknown(reply)) => {
+                let socket = working.to_owned();
+                self.unanswered.borrow_mut().push(Unanswered {
+                    job,
+                    reply,
+                    socket,
+                    database,
+                    losses,
+                });
+                None
+            }
+            Err(wrong) => wrong.map(Err),
+        }
+    }
+
+    /// The faults must have ended.
+    pub async fn assert_no_job_is_lost(&self) {
+        for Unanswered { job, reply, socket, database, losses } in self.unanswered.take() {
+            let what = format!("Workers: {job:?} to return after {reply}");
+            converges(&what, PATIENCE, async || {
+                endure(Duration::from_millis(200)).await;
+                if self.losses_of_memory(&socket) > losses {
+                    return Ok(());
+                }
+                let mut client = Redis::try_at(&socket, database).await.ok_or("no connection")?;
+                let length = client.try_ask(&format!("LLEN {}", job.queue)).await;
+                ensure(length.as_deref() == Some("2"), format!("the length is {length:?}"))
+            })
+            .await;
+        }
     }
 }

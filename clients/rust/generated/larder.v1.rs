@@ -1776,6 +1776,7 @@ pub mod cache_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -3111,6 +3112,7 @@ pub mod cluster_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -3537,6 +3539,7 @@ pub mod sessions_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -4151,6 +4154,7 @@ pub mod keyspaces_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -4582,6 +4586,52 @@ impl ::prost::Name for UnlockResponse {
         "/larder.v1.UnlockResponse".into()
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetHolderRequest {
+    /// 1 to 4,096 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    /// "" is "default".
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetHolderRequest {
+    const NAME: &'static str = "GetHolderRequest";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.GetHolderRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.GetHolderRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetHolderResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// The holder's token. 0 if the lock is free.
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// The holder loses the lock after this time, unless it is kept.
+    #[prost(int64, tag = "3")]
+    pub expires_ms: i64,
+    /// The holder's role and IP address. Both are empty unless this node took its first Lock call, and
+    /// has not restarted since.
+    #[prost(string, tag = "4")]
+    pub role: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub address: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetHolderResponse {
+    const NAME: &'static str = "GetHolderResponse";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.GetHolderResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.GetHolderResponse".into()
+    }
+}
 /// Generated client implementations.
 pub mod locks_client {
     #![allow(
@@ -4590,6 +4640,7 @@ pub mod locks_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -4741,6 +4792,30 @@ pub mod locks_client {
             let path = http::uri::PathAndQuery::from_static("/larder.v1.Locks/Unlock");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("larder.v1.Locks", "Unlock"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Says who holds a lock. Needs an administrator's token.
+        pub async fn get_holder(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetHolderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetHolderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/larder.v1.Locks/GetHolder",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("larder.v1.Locks", "GetHolder"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -5041,6 +5116,7 @@ pub mod shards_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;

@@ -154,6 +154,10 @@ impl crate::proto::Unary for UnlockRequest {
     type Answer = UnlockResponse;
     const PATH: &'static str = "/larder.v1.Locks/Unlock";
 }
+impl crate::proto::Unary for GetHolderRequest {
+    type Answer = GetHolderResponse;
+    const PATH: &'static str = "/larder.v1.Locks/GetHolder";
+}
 impl crate::proto::Unary for ListShardsRequest {
     type Answer = ListShardsResponse;
     const PATH: &'static str = "/larder.v1.Shards/ListShards";

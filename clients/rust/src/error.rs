@@ -285,6 +285,12 @@ impl ClientError {
             && !self.is_too_many()
     }
 
+    /// Whether another process has not loaded a key within
+    /// [`FillOptions::max_wait`](super::FillOptions::max_wait).
+    pub fn is_max_wait(&self) -> bool {
+        self.reason() == "MAX_WAIT"
+    }
+
     /// Whether the deadline passed and nothing was applied.
     pub fn is_deadline_exceeded(&self) -> bool {
         self.code() == Code::DeadlineExceeded

@@ -1,4 +1,4 @@
-//! Finds the key that decides to which shard's leader a request goes.
+//! Finds the key that decides to which shard's leader a request goes, and all that it writes.
 //!
 //! In a spread keyspace, all keys of an atomic request are in one hash slot, so any one key will
 //! do.
@@ -12,6 +12,11 @@ use crate::proto::v1::{self as pb, batch_operation::Operation};
 pub(super) trait Keyed {
     /// One of its keys; `None` if they may belong to several shards.
     fn key(&self) -> Option<&Bytes>;
+
+    /// The keys that it may write, or the name of its lock.
+    fn keys(&self) -> Vec<Bytes> {
+        self.key().into_iter().cloned().collect()
+    }
 
     /// The preference for the leader of the shard that owns the request's keys.
     fn leader(&self) -> Prefer {
@@ -36,19 +41,54 @@ keyed!(
     IncrementRequest.key,
     TouchRequest.key,
     EditRequest.key,
-    TakeRequest.key,
     LookRequest.key,
-    MoveRequest.from,
     KeepFillRequest.key,
     LockRequest.name,
     UnlockRequest.name,
     KeepAliveRequest.name
 );
 
+impl Keyed for pb::TakeRequest {
+    fn key(&self) -> Option<&Bytes> {
+        Some(&self.key)
+    }
+
+    fn keys(&self) -> Vec<Bytes> {
+        vec![self.key.clone(), self.to.clone()]
+    }
+}
+
+impl Keyed for pb::MoveRequest {
+    fn key(&self) -> Option<&Bytes> {
+        Some(&self.from)
+    }
+
+    fn keys(&self) -> Vec<Bytes> {
+        vec![self.from.clone(), self.to.clone()]
+    }
+}
+
+fn written_keys(operation: &pb::BatchOperation) -> Vec<Bytes> {
+    match &operation.operation {
+        None | Some(Operation::Get(_) | Operation::Look(_)) => Vec::new(),
+        Some(Operation::Set(request)) => request.keys(),
+        Some(Operation::Delete(request)) => request.keys(),
+        Some(Operation::Increment(request)) => request.keys(),
+        Some(Operation::Touch(request)) => request.keys(),
+        Some(Operation::Edit(request)) => request.keys(),
+        Some(Operation::Take(request)) => request.keys(),
+        Some(Operation::Move(request)) => request.keys(),
+    }
+}
+
 /// Any node splits a batch by shard.
 impl Keyed for pb::BatchRequest {
     fn key(&self) -> Option<&Bytes> {
         None
+    }
+
+    fn keys(&self) -> Vec<Bytes> {
+        self.operations.iter().flat_map(written_keys).collect()
     }
 }
 
@@ -67,5 +107,9 @@ impl Keyed for pb::TxnRequest {
                 Operation::Move(request) => request.key(),
             };
         self.compares.first().map(|compare| &compare.key).or_else(of_operation)
+    }
+
+    fn keys(&self) -> Vec<Bytes> {
+        self.then.iter().chain(&self.otherwise).flat_map(written_keys).collect()
     }
 }

@@ -3,7 +3,9 @@
 //! Changes are never retried after they may have started. If the outcome is unknown, check
 //! [`Client::keyspaces`] or [`Client::limits`].
 
-use super::{Client, ClientError, DeletedMany, Header, Policy, pool::Prefer, retry::Kind};
+use super::{
+    Client, ClientError, DeletedMany, Header, Policy, near::Written, pool::Prefer, retry::Kind,
+};
 use crate::proto::v1 as pb;
 
 /// Settings of a new keyspace.
@@ -171,6 +173,7 @@ impl Client {
     /// # Errors
     /// As [`Client::set`], and [`ClientError::is_no_keyspace`].
     pub async fn drop_keyspace(&self, name: &str) -> Result<Header, ClientError> {
+        let _own_write = self.keyspace(name).own_write(Written::Prefix(Default::default()));
         let request = pb::DropKeyspaceRequest { name: name.to_owned() };
         let dropped = self.call(Kind::Write, Prefer::Leader, request).await;
         Ok(dropped.map_err(|error| error.naming(name))?.header.into())
@@ -184,6 +187,7 @@ impl Client {
     /// # Errors
     /// As [`Client::set`], and [`ClientError::is_no_keyspace`].
     pub async fn flush_keyspace(&self, name: &str) -> Result<DeletedMany, ClientError> {
+        let _own_write = self.keyspace(name).own_write(Written::Prefix(Default::default()));
         let request = pb::FlushKeyspaceRequest { name: name.to_owned() };
         let answer = self.call(Kind::Write, Prefer::Leader, request).await;
         let answer = answer.map_err(|error| error.naming(name))?;

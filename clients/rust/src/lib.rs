@@ -17,6 +17,7 @@
 //! `ops`, `txn`, `scan`, `watch`, `lock`, `fill` and `keyspaces` build the request. `session`
 //! numbers it, `retry` sends it attempt by attempt, `pool` picks the endpoint and keeps the
 //! connections, and `error` works out what a failure proves. `near` keeps values in this process.
+//! The calls of `fill` run in `loading`, share a `flight`, and skip a failed shard by `breaker`.
 //!
 //! Writes and linearizable reads go to the leader, because any other node would have to forward
 //! them. The client learns the leader from the member list on connecting, from error details, and
@@ -46,21 +47,25 @@
 
 mod any;
 mod backup;
+mod breaker;
 mod claim;
 mod cluster;
 mod elements;
 mod endpoint;
 mod error;
-mod event;
 mod events;
 mod fill;
+mod flight;
 mod health;
 mod key_samples;
 mod keyed;
 mod keyspaces;
 mod link;
+mod loading;
 mod lock;
+mod lock_holder;
 mod near;
+mod near_entries;
 mod ops;
 mod pipeline;
 mod placement;
@@ -70,12 +75,16 @@ mod readiness;
 mod remote;
 mod retry;
 mod scan;
+#[cfg(feature = "server")]
+mod server_error;
 mod session;
 mod sessions;
 mod shards;
+mod storing;
 mod txn;
 mod types;
 mod watch;
+mod window;
 
 pub mod proto;
 
@@ -91,7 +100,13 @@ pub mod node;
 #[doc(hidden)]
 pub mod text;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 pub use any::{AnyEntry, AnyValue};
 pub use backup::{Backup, BackupScope};
@@ -99,12 +114,12 @@ pub use cluster::{Digest, EndpointStatus, Members, NodeStatus, Recovered, Recove
 pub use elements::{Edit, Element, ElementsResult, ElementsType, Look, Part, TakeOptions};
 pub use endpoint::Endpoint;
 pub use error::{Applied, ClientError, LeaderHint, Refusal, never_taken};
-pub use event::Event;
 pub use events::{Events, EventsItem, EventsOptions};
-pub use fill::{FillOptions, Filling};
+pub use fill::{FillOptions, Filling, LoadStats};
 pub use key_samples::{BusyKey, KeySample, LargeKey};
 pub use keyspaces::{Keyspace, KeyspaceChange, KeyspaceOptions, Keyspaces, Limits};
 pub use lock::{Lock, LockOptions};
+pub use lock_holder::LockHolder;
 pub use near::{NearCache, NearOptions, NearStats};
 pub use pipeline::{Pipeline, PipelineBroken, PipelineOptions, Sent};
 pub use scan::{Page, PageToken, Scan};
@@ -121,7 +136,7 @@ pub use types::{
 pub use watch::{Change, Origin, Reason, Watch, WatchOptions};
 
 pub use credentials::ClientKeys;
-pub use larder_terms::{Condition, Consistency, NodeRef, Policy, Position, Relation};
+pub use larder_terms::{Condition, Consistency, Event, NodeRef, Policy, Position, Relation};
 pub use node::{Member, RaftStatus, Role};
 
 #[doc(hidden)]
@@ -131,7 +146,7 @@ pub use remote::credentials;
 
 use pool::Pool;
 use remote::Lane;
-use session::Session;
+use session::ShardSessions;
 
 /// Client settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -194,8 +209,20 @@ pub struct Client {
     /// Empty means `default`.
     keyspace: Arc<str>,
     /// Numbers the writes that are applied exactly once.
-    session: Option<Arc<Session>>,
+    session: Option<Arc<ShardSessions>>,
     lane: Lane,
+    local: Arc<Local>,
+}
+
+/// What a client and its clones keep in this process, besides the connections.
+#[derive(Debug, Default)]
+struct Local {
+    flights: flight::Flights,
+    breaker: breaker::Breaker,
+    counts: fill::Counts,
+    near: near::NearCaches,
+    /// See [`Client::set_restored_metadata`].
+    restored_metadata: AtomicU32,
 }
 
 impl Client {
@@ -233,6 +260,7 @@ impl Client {
             keyspace: Arc::default(),
             session: None,
             lane: Lane::Calls,
+            local: Arc::default(),
         })
     }
 
@@ -248,6 +276,17 @@ impl Client {
     #[must_use]
     pub fn keyspace(&self, name: &str) -> Self {
         Self { keyspace: name.into(), ..self.clone() }
+    }
+
+    /// Makes this client and its clones send [`terms::RESTORED_METADATA_HEADER`], unless `bytes`
+    /// is 0.
+    #[doc(hidden)]
+    pub fn set_restored_metadata(&self, bytes: u32) {
+        self.local.restored_metadata.store(bytes, Ordering::Relaxed);
+    }
+
+    fn keyspace_or_default(&self) -> Arc<str> {
+        if self.keyspace.is_empty() { "default".into() } else { Arc::clone(&self.keyspace) }
     }
 
     /// This client with other connections, for calls that wait for other clients.

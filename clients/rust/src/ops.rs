@@ -9,6 +9,7 @@ use super::{
     BatchResult, Client, ClientError, Consistency, DeleteOptions, DeleteResult, DeletedMany,
     GetResult, Header, IncrementOptions, IncrementResult, Operation, Pipeline, Sent, SetOptions,
     SetResult, TouchResult, TtlChange, Txn, TxnResult,
+    near::Written,
     pipeline::Piped,
     pool::Prefer,
     remote::{Channel, MAX_ANSWER_BYTES},
@@ -315,6 +316,7 @@ impl Client {
     ) -> Result<DeletedMany, ClientError> {
         let request =
             pb::DeletePrefixRequest { prefix: prefix.into(), keyspace: self.keyspace.to_string() };
+        let _own_write = self.own_write(Written::Prefix(request.prefix.clone()));
         let answer = self.call(Kind::Write, Prefer::Leader, request).await?;
         Ok(DeletedMany { header: answer.header.into(), deleted: answer.deleted })
     }

@@ -39,6 +39,8 @@ use tonic::{Code, Request, Streaming};
 use super::{
     Applied, Client, ClientError, Refusal,
     error::{Failure, classify},
+    keyed::Keyed,
+    near::{OwnWrite, Written},
     ops::{Access, stub},
     pool::Prefer,
     remote::lock,
@@ -151,6 +153,8 @@ struct Waiting {
     kind: Kind,
     since: Instant,
     reply: oneshot::Sender<Result<Answer, ClientError>>,
+    /// Dropped before the reply, so that the caller reads its write from a near cache.
+    own_write: Option<OwnWrite>,
     /// The operation's permits of both semaphores, held until its response arrives.
     _permits: [OwnedSemaphorePermit; 2],
 }
@@ -199,7 +203,7 @@ impl<T> Future for Sent<T> {
 }
 
 /// A request that a pipeline can send, too.
-pub(super) trait Piped: Unary + 'static {
+pub(super) trait Piped: Unary + Keyed + 'static {
     /// Converts to an operation of a pipeline.
     fn operation(self) -> Wire;
     /// Returns the answer if it has the right type.
@@ -348,6 +352,8 @@ impl Pipeline {
         request: Q,
         read: impl FnOnce(Q::Answer) -> Result<T, ClientError> + Send + 'static,
     ) -> Result<Sent<T>, ClientError> {
+        let written = (access.kind() == Kind::Write).then(|| Written::Keys(request.keys()));
+        let own_write = written.map(|written| self.client.own_write(written));
         let operation = Some(request.operation());
         // The id is assigned below. Until then, the longest id gives an upper bound of the length.
         let mut request = pb::PipelineRequest { id: u64::MAX, operation };
@@ -375,6 +381,7 @@ impl Pipeline {
             kind: access.kind(),
             since: Instant::now(),
             reply,
+            own_write,
             _permits: [of_operations, of_bytes],
         });
         let id = request.id;
@@ -416,6 +423,7 @@ impl Shared {
         let waiting =
             found.ok().and_then(|index| state.waiting.remove(index)).ok_or_else(unexpected)?;
         drop(state);
+        drop(waiting.own_write);
         let result = match response.result {
             Some(Answer::Error(error)) => Err(operation_error(waiting.kind, error)),
             Some(answer) => Ok(answer),

@@ -54,9 +54,14 @@ impl Placement {
         if self.leaders.is_empty() {
             return None;
         }
+        self.leaders.get(&self.shard(keyspace, partition))
+    }
+
+    /// The shard that has this keyspace, or this partition of a spread one.
+    pub(super) fn shard(&self, keyspace: &str, partition: Option<u8>) -> u32 {
         let keyspace = if keyspace.is_empty() { "default" } else { keyspace };
         let owner = partition.and_then(|one| self.partitions.get(keyspace)?.get(&one));
-        self.leaders.get(owner.or_else(|| self.keyspaces.get(keyspace)).unwrap_or(&0))
+        *owner.or_else(|| self.keyspaces.get(keyspace)).unwrap_or(&0)
     }
 
     /// Stores that the node with this id leads its shard. Ignores an unknown node.

@@ -150,6 +150,11 @@ impl Pool {
             .collect()
     }
 
+    /// The shard that owns a key, as far as it is known.
+    pub(super) fn shard_of(&self, keyspace: &str, key: &[u8]) -> u32 {
+        lock(&self.routes).placement.shard(keyspace, Some(partition(key)))
+    }
+
     /// Number of known endpoints.
     pub(super) fn len(&self) -> usize {
         lock(&self.routes).remotes.len()
@@ -361,7 +366,7 @@ async fn refresh(pool: Weak<Pool>) {
 
 /// Lists the shards, if there are several. It asks for the status first, because older releases
 /// lack ListShards.
-async fn list_shards(pool: Weak<Pool>) {
+pub(super) async fn list_shards(pool: Weak<Pool>) {
     let Some((_, status)) = ask_any(&pool, StatusRequest {}).await else { return };
     let mut shards = Vec::new();
     if status.shards > 1 {

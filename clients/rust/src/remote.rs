@@ -512,6 +512,7 @@ fn authorization(keys: Option<&ClientKeys>) -> Result<Option<HeaderValue>, Clien
 }
 
 /// Sends one request of the client's own, without retries.
+#[expect(clippy::result_large_err, reason = "only probes call it")]
 pub(super) async fn ask<Q: Unary>(channel: Channel, request: &Q) -> Result<Q::Answer, Failure> {
     let call = UnaryCall::new(request, MAX_ANSWER_BYTES);
     let answer = call.send(channel, None).await.map_err(|status| classify(&status))?;

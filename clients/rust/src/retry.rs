@@ -123,7 +123,9 @@ impl Client {
         prefer: Prefer,
         request: Q,
     ) -> Result<Q::Answer, ClientError> {
-        let answer = self.exchange(deadline, kind, prefer, unary(request)).await?;
+        let metadata = self.local.restored_metadata.load(Relaxed);
+        let call = unary(request).with_restored_metadata(metadata);
+        let answer = self.exchange(deadline, kind, prefer, call).await?;
         read_answer(kind, answer)
     }
 
@@ -524,6 +526,8 @@ fn is_outcome(error: &ClientError) -> bool {
             "OUT_OF_RANGE",
             "NO_ROOM",
             "ANSWER_TOO_LARGE",
+            "HASH_TOO_LARGE",
+            "WRONG_TYPE",
         ]
         .contains(&error.reason())
 }

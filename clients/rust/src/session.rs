@@ -5,6 +5,9 @@
 //! abandoned write counts as acknowledged. So the next write fences off an abandoned one:
 //! either it was applied by then, or it never will be.
 //!
+//! Each shard gets a session of its own, because a write that waits for one shard fills the window
+//! of its session. Any session is valid on all shards, so a wrong guess of the shard does no harm.
+//!
 //! # Invariants
 //! 1. A number belongs to one write. All attempts of that write carry it.
 //! 2. The lowest unacknowledged and the highest used number are less than [`WINDOW`] apart: the
@@ -15,20 +18,27 @@
 //! Not here: what to retry (`retry`).
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
+use futures_util::{FutureExt, future::join_all};
 use tokio::{
     runtime::Handle,
-    sync::{Mutex as AsyncMutex, Notify},
-    time::{Instant, timeout_at},
+    sync::{Mutex as AsyncMutex, Notify, OnceCell},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    Client, ClientError, keyed::Keyed, pool::Prefer, remote::lock, retry::Kind, types::millis,
+    Client, ClientError,
+    keyed::Keyed,
+    near::Written,
+    pool::{Prefer, list_shards},
+    remote::lock,
+    retry::Kind,
+    types::millis,
 };
 use crate::{
     proto::{Unary, v1 as pb},
@@ -38,9 +48,42 @@ use crate::{
 /// How many numbers may be in use at once.
 const WINDOW: u64 = MAX_SESSION_OUTCOMES as u64;
 
+/// The longest time that the first writes wait for the list of the shards.
+const FIRST_LISTING_WAIT: Duration = Duration::from_millis(100);
+
+/// The sessions of a client, by shard.
+#[derive(Debug, Default)]
+pub(super) struct ShardSessions {
+    /// Set once the first write has waited for the list of the shards.
+    listed: OnceCell<()>,
+    sessions: Mutex<BTreeMap<u32, Arc<Session>>>,
+}
+
+impl ShardSessions {
+    /// The session for a write of this key.
+    async fn of(&self, client: &Client, key: &[u8], deadline: Instant) -> Arc<Session> {
+        let plain = || Client { session: None, ..client.clone() };
+        let list = || async {
+            let client = plain();
+            let listing = tokio::spawn(async move {
+                let connect = |_, _| async { Ok(()) }.boxed();
+                if client.attempt(deadline, Kind::Read, Prefer::Leader, &connect).await.is_ok() {
+                    list_shards(Arc::downgrade(&client.pool)).await;
+                }
+            });
+            let left = deadline.saturating_duration_since(Instant::now());
+            let _ = timeout(FIRST_LISTING_WAIT.min(left / 4), listing).await;
+        };
+        self.listed.get_or_init(list).await;
+        let shard = client.pool.shard_of(&client.keyspace, key);
+        let open = || Arc::new(Session::new(plain(), client.pool.options.session_idle));
+        Arc::clone(lock(&self.sessions).entry(shard).or_insert_with(open))
+    }
+}
+
 /// A session, which opens on demand.
 #[derive(Debug)]
-pub(super) struct Session {
+struct Session {
     /// A client without a session, which opens and closes this one.
     client: Client,
     idle: Duration,
@@ -110,7 +153,7 @@ impl Opened {
 }
 
 impl Session {
-    pub(super) fn new(client: Client, idle: Duration) -> Self {
+    fn new(client: Client, idle: Duration) -> Self {
         Self { client, idle, opened: AsyncMutex::new(None) }
     }
 
@@ -239,8 +282,8 @@ impl Client {
     /// leader, until the outcome is known or the deadline passes. Keyspace and timeout stay the
     /// same.
     ///
-    /// The first write opens a session. Clones share it, and dropping the last clone closes it. Up
-    /// to 256 writes may be in flight.
+    /// The first write to a shard opens a session. Clones share it, and dropping the last clone
+    /// closes it. Up to 256 writes may be in flight for each shard.
     ///
     /// If the session has aged out ([`Options::session_idle`](super::Options::session_idle)), a
     /// write uses a new one only if no attempt may have been applied. Otherwise it ends with
@@ -248,9 +291,7 @@ impl Client {
     /// a new write.
     #[must_use]
     pub fn exactly_once(&self) -> Self {
-        let plain = Self { session: None, ..self.clone() };
-        let session = Session::new(plain.clone(), self.pool.options.session_idle);
-        Self { session: Some(Arc::new(session)), ..plain }
+        Self { session: Some(Arc::default()), ..self.clone() }
     }
 
     /// Closes the session of [`Client::exactly_once`] now. Call it after all writes have ended; the
@@ -259,10 +300,9 @@ impl Client {
     /// # Errors
     /// If no node accepts the request in time. The session then ages out.
     pub async fn close_session(&self) -> Result<(), ClientError> {
-        match &self.session {
-            Some(session) => session.close().await,
-            None => Ok(()),
-        }
+        let Some(all) = &self.session else { return Ok(()) };
+        let sessions: Vec<_> = lock(&all.sessions).values().cloned().collect();
+        join_all(sessions.iter().map(|session| session.close())).await.into_iter().collect()
     }
 
     /// Sends a write, in the session if this client has one.
@@ -271,9 +311,13 @@ impl Client {
         mut request: Q,
     ) -> Result<Q::Answer, ClientError> {
         let (deadline, prefer) = (Instant::now() + self.timeout, request.leader());
-        let Some(session) = &self.session else {
+        let keys = request.keys();
+        let key = keys.first().cloned().unwrap_or_default();
+        let _own_write = self.own_write(Written::Keys(keys));
+        let Some(sessions) = &self.session else {
             return self.call_by(deadline, Kind::Write, prefer, request).await;
         };
+        let session = sessions.of(self, &key, deadline).await;
         loop {
             let number = session.next_number(deadline).await?;
             request.put(number.wire());

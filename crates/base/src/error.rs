@@ -3,9 +3,6 @@
 //! A [`Rejection`] is the state machine's refusal of a command. An [`Error`] is any failure of a
 //! request, and may wrap a rejection. `api` maps errors to gRPC, and `cmd` to exit codes.
 
-#[cfg(feature = "client")]
-mod from_client;
-
 use std::fmt;
 
 pub use larder_terms::NodeRef;

@@ -55,7 +55,7 @@ pub enum Bug {
     OvertakenSearch,
     /// The fingerprint of some elements has only their number and their size.
     WeakFingerprint,
-    /// A node sends each published message twice to the other members.
+    /// A node sends each published message twice, and receivers drop no repetition.
     RelayedTwice,
     /// In a gRPC pipeline, a read overtakes the operations that wait.
     OvertakingReads,
@@ -121,6 +121,16 @@ pub enum Bug {
     IgnoredWatch,
     /// Each TTL lasts half a second longer.
     LateExpiry,
+    /// Each node sends the messages of its own clients to all others, in no common order.
+    UnorderedMessages,
+    /// A node stops waiting for the outcome of a pop at the deadline of its request.
+    AbandonedPop,
+    /// A transaction that aborts leaves its changes in the history that watches read.
+    AbortedChanges,
+    /// A move leaves the renewals of locks and fill leases behind.
+    UnmovedRenewals,
+    /// A new leader answers reads before it has applied an entry of its own term.
+    EarlyReads,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

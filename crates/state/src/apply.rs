@@ -183,8 +183,7 @@ impl Machine {
             return self.applied(Outcome::Rejected(rejection));
         }
         let Some(id) = command.session else {
-            let outcome =
-                self.execute(command.keyspace, command.operation, MAX_TXN_ANSWER_BYTES, hash);
+            let outcome = self.execute_command(command, MAX_TXN_ANSWER_BYTES, hash);
             return self.applied(outcome);
         };
         // A keyspace has adopted this numbered database, and the node sends the write there next.
@@ -198,8 +197,7 @@ impl Machine {
             Ok(SessionLookup::Applied(applied)) => applied,
             Ok(SessionLookup::New) => {
                 // The session keeps the outcome, so the limit is lower.
-                let outcome =
-                    self.execute(command.keyspace, command.operation, MAX_VALUE_BYTES, hash);
+                let outcome = self.execute_command(command, MAX_VALUE_BYTES, hash);
                 let applied = self.applied(outcome);
                 let encoded = codec::encode_applied(&applied);
                 hash.session(id.session, &encoded);
@@ -221,6 +219,25 @@ impl Machine {
         Applied { revision: self.revision, clock: self.clock, outcome }
     }
 
+    /// Runs a command under the cap that applies to it.
+    fn execute_command(
+        &mut self,
+        Command { keyspace, operation, restored_metadata, .. }: Command,
+        answer_limit: usize,
+        hash: &mut EntryHash,
+    ) -> Outcome {
+        use Operation::{Batch, Edit, Set, Touch, Txn};
+        // Other operations may change the caps themselves.
+        let restores = restored_metadata > 0
+            && matches!(operation, Set { .. } | Edit { .. } | Touch { .. } | Batch(_) | Txn(_));
+        let run = |machine: &mut Self| machine.execute(keyspace, operation, answer_limit, hash);
+        if restores {
+            self.with_restored_metadata(keyspace, restored_metadata, run)
+        } else {
+            run(self)
+        }
+    }
+
     /// Runs a command's operation, once the cluster is open. The outcome may be a rejection.
     fn execute(
         &mut self,
@@ -229,7 +246,7 @@ impl Machine {
         answer_limit: usize,
         hash: &mut EntryHash,
     ) -> Outcome {
-        let operation = match operation {
+        let mut operation = match operation {
             Operation::Txn(txn) if txn.staged.is_some() => match self.unstage(txn) {
                 Some(txn) => {
                     let whole = Operation::Txn(txn);
@@ -246,11 +263,20 @@ impl Machine {
         if !self.open && !operation.is_leaders_own() {
             return Outcome::Rejected(Rejection::NotOpen);
         }
+        let messages = match &mut operation {
+            Operation::Txn(txn) => txn.messages.take(),
+            _ => None,
+        };
+        let before = self.revision;
         let context = Context { machine: self, keyspace, answer_limit, hash };
         let outcome = operation.apply(context).unwrap_or_else(Outcome::Rejected);
         // If `change` has entered the group of databases, leave it. That evicts down to its cap.
         if let Some(before) = self.databases.change.take() {
             self.leave_group(before, hash);
+        }
+        if let (Some(messages), Outcome::Txn { succeeded: true, .. }) = (messages, &outcome) {
+            self.revision = self.revision.max(before + 1);
+            self.messages.push((self.revision, *messages));
         }
         outcome
     }

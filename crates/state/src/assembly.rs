@@ -139,7 +139,7 @@ pub fn in_pieces(
     let Command { keyspace, number, answers, .. } = command;
     let length = whole.len() as u64;
     let operation = Operation::Assemble { id, length };
-    let last = encode_command(&Command { keyspace, session: None, number, operation, answers });
+    let last = encode_command(&Command { keyspace, number, answers, ..Command::new(operation) });
     let pieces = (0..whole.len()).step_by(piece_bytes).map(move |at| {
         let bytes = whole.slice(at..whole.len().min(at + piece_bytes));
         encode_command(&Command::new(Operation::Piece { id, at: at as u64, length, memory, bytes }))

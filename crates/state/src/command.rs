@@ -75,8 +75,12 @@ pub const MAX_CLAIM_MS: u64 = 60 * 60 * 1000;
 pub const MIN_LOCK_MS: u64 = 1000;
 /// The most ranges of a watch.
 pub const MAX_WATCHED_RANGES: usize = 64;
-/// Shortest, default and longest idle time of a session, in milliseconds.
-pub const SESSION_IDLE_MS: (u64, u64, u64) = (1_000, 10 * 60 * 1000, 24 * 60 * 60 * 1000);
+/// The shortest idle time of a session, in milliseconds.
+pub const MIN_SESSION_IDLE_MS: u64 = 1_000;
+/// The idle time of a session whose client chooses none, in milliseconds.
+pub const DEFAULT_SESSION_IDLE_MS: u64 = 10 * 60 * 1000;
+/// The longest idle time of a session, in milliseconds.
+pub const MAX_SESSION_IDLE_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How many revisions a cluster skips after a recovery or a restore. Clients may remember revisions
 /// of lost writes, and these must never name other values.
@@ -165,13 +169,16 @@ pub struct Command {
     pub operation: Operation,
     /// The answers to the clients whose changes are in the transaction.
     pub answers: Vec<LoggedAnswer>,
+    /// In a restore, the counted bytes of stream metadata that the keyspace has received. The
+    /// write may exceed the cap by this much, as that metadata may have done before the backup.
+    pub restored_metadata: u32,
 }
 
 impl Command {
     /// A command on the default keyspace, without a session.
     pub fn new(operation: Operation) -> Self {
         let answers = Vec::new();
-        Self { keyspace: 0, session: None, number: None, operation, answers }
+        Self { keyspace: 0, session: None, number: None, operation, answers, restored_metadata: 0 }
     }
 }
 

@@ -47,6 +47,8 @@ pub struct Cost {
     pub returned_elements: usize,
     /// The elements of lists that it compares.
     pub compared: usize,
+    /// The [bytes](super::Published::bytes) of its Pub/Sub messages.
+    pub published: usize,
 }
 
 impl Cost {
@@ -68,6 +70,7 @@ impl Cost {
             returned_values: self.returned_values.max(other.returned_values),
             returned_elements: self.returned_elements.max(other.returned_elements),
             compared: self.compared.max(other.compared),
+            published: self.published.max(other.published),
         }
     }
 }
@@ -164,7 +167,11 @@ impl Estimate<'_> {
                 self.add_metered(self.longest);
             }
             Operation::Batch(operations) => operations.iter().for_each(|part| self.add(part)),
-            Operation::Txn(txn) => self.add_txn(txn),
+            Operation::Txn(txn) => {
+                self.add_txn(txn);
+                self.cost.published +=
+                    txn.messages.as_ref().map_or(0, |all| super::Published::bytes_of(all.logged()));
+            }
             Operation::Relocate { from, .. } => {
                 self.add_beyond_keys(operation, COPY_COST);
                 self.cost.growth += (self.stored)(from).counted;

@@ -5,7 +5,8 @@
 //! the keyspace. It shares the cap and the policy of "default": see [`super::group`].
 //!
 //! A created keyspace with such a name takes the database's place, and adopts its keys under an
-//! ordinary id. The fixed id is then refused with `NoKeyspace`, until that keyspace is dropped.
+//! ordinary id. The fixed id is then refused with `NoKeyspace`, until that keyspace is dropped. So
+//! a node that lags resolves the name again, and never reads an empty database.
 //!
 //! # Invariants
 //! 1. Databases exist only from [`DATABASES_LEVEL`] on, and only on shard 0. The table of shards

@@ -10,6 +10,9 @@
 //! the key's record also holds the elements: a list as one run, and members as [`Packed`]. Only the
 //! primitives here and at the end of `edit` know both forms. Edits and reads use these primitives.
 //!
+//! The summary has the sum of the elements' hashes. So the state hash covers every element, at a
+//! constant cost for each change.
+//!
 //! Not here: the edits (`edit`, `hash`), the reads (`query`), and the keys (`keyspace`).
 
 mod difference;
@@ -327,8 +330,8 @@ impl Elements {
             None if self.value_type.is_list() => self.list.part(places),
             None => self.ordered().part(places),
         };
-        let is_weak = planted::has(Bug::WeakFingerprint);
-        let sum = sum.map(|sum| if is_weak { Sum { digest: 0, ..sum } } else { sum });
+        let sum =
+            if planted::has(Bug::WeakFingerprint) { sum.map(plant_weak_fingerprint) } else { sum };
         (count, sum.map(|Sum { count, bytes, digest, .. }| Fingerprint { count, bytes, digest }))
     }
 
@@ -490,4 +493,9 @@ fn for_reply(
         )
     });
     owned.collect()
+}
+
+/// [`Bug::WeakFingerprint`]: drops the digest, so that only counts and sizes are compared.
+fn plant_weak_fingerprint(sum: Sum) -> Sum {
+    Sum { digest: 0, ..sum }
 }

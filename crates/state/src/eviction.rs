@@ -45,6 +45,8 @@ const FIELDS_IN_STEP: usize = 8;
 const SHARED_PART: u64 = 16;
 /// Stream metadata, such as pending entries, may exceed a cap by this fraction (1/32).
 const STREAM_METADATA_PART: u64 = 32;
+/// The feature level from which a restore may exceed a cap by the stream metadata that it brings.
+pub const RESTORED_METADATA_LEVEL: u32 = 7;
 
 impl Change<'_> {
     pub(super) fn expire(&mut self, record: &Record) {
@@ -81,8 +83,9 @@ impl Change<'_> {
     ) -> Result<(), Rejection> {
         let Some(cap) = self.keyspace.effective_cap else { return Ok(()) };
         let needed = Keyspace::counted(payload);
-        let is_refused = planted::has(Bug::RefusedWhenFull) && self.keyspace.bytes() + needed > cap;
-        if needed > self.shared_cap(cap).cap || is_refused {
+        if needed > self.shared_cap(cap).cap
+            || planted::has(Bug::RefusedWhenFull) && self.keyspace.bytes() + needed > cap
+        {
             return Err(Rejection::NoRoom { needed, cap });
         }
         let gone = self.bytes_of(current);
@@ -364,6 +367,28 @@ impl Machine {
         [self.cap, self.budget].into_iter().filter(|cap| *cap > 0).min()
     }
 
+    /// Runs a write of a restore, with a cap that is higher by the restored stream `metadata`.
+    pub(super) fn with_restored_metadata<T>(
+        &mut self,
+        keyspace: u32,
+        metadata: u32,
+        write: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let holder = if self.is_in_group(keyspace) { 0 } else { keyspace };
+        let cap = self.keyspaces.get(&holder).and_then(|holder| holder.effective_cap);
+        let Some(cap) = cap else { return write(self) };
+        let set_cap = |machine: &mut Self, cap: u64| {
+            if let Some(holder) = machine.keyspaces.get_mut(&holder) {
+                holder.effective_cap = Some(cap);
+            }
+            machine.share_with_databases();
+        };
+        set_cap(self, cap.saturating_add(u64::from(metadata).min(cap / STREAM_METADATA_PART)));
+        let done = write(self);
+        set_cap(self, cap);
+        done
+    }
+
     /// Recomputes the cap in force of every keyspace. Those without their own cap, such as
     /// "default", share the remainder equally. If a member with less memory joined and the caps no
     /// longer fit, each capped keyspace gets a proportional part.
@@ -434,6 +459,13 @@ impl Machine {
     /// The sum of the keyspaces' configured caps, without that of `except`.
     pub(super) fn assigned_caps(&self, except: Option<u32>) -> u64 {
         self.keyspaces.iter().filter(|(id, _)| Some(**id) != except).map(|(_, one)| one.cap).sum()
+    }
+
+    /// Whether an entry with this hint would raise the mark of a key.
+    pub fn is_news(&self, hint: super::AccessHint) -> bool {
+        let (id, order) = Keyspace::of_hint(hint);
+        let keyspace = self.keyspaces.get(&from_hint_id(id, self.feature_level));
+        keyspace.is_some_and(|keyspace| keyspace.would_raise(order))
     }
 
     /// Raises the SIEVE marks of the keys that were read.

@@ -627,7 +627,7 @@ mod tests {
         let mut history = History::default();
         for at in 1..5000 {
             // A restored change does not know its partition.
-            let partition = Some(of(at)).filter(|_| at > 500);
+            let partition = (at > 500).then_some(of(at));
             history.note(at, u32::from(at % 7 == 0), partition, Cause::Set, None, Some(record(at)));
         }
         let frozen = history.clone();

@@ -10,7 +10,7 @@
 //! number, its order, and each use raises the key's mark, up to [`MARK_MAX`]. A hand moves through
 //! the queue in ascending order and wraps around. It lowers the mark of each key that it passes and
 //! evicts the first key without one. A key that returns soon after its eviction starts with a mark
-//! ([`Ghost`]).
+//! ([`Ghost`]). The second queue of S3-FIFO would help only sequential reads.
 //!
 //! Keys with a deadline have their own queue, so the volatile policies need not search for them.
 //! [`Policy::AllKeys`] moves the hands of both queues in proportion to their lengths. A victim of
@@ -358,22 +358,31 @@ impl Keyspace {
     }
 
     /// Raises the mark of a key that was read.
-    pub(super) fn touched(&mut self, mut hint: u64) {
-        if self.is_divided() {
-            let place = Some((hint >> PARTITION_SHIFT) as u8);
-            hint &= (1 << PARTITION_SHIFT) - 1;
-            let Some(trees) = self.trees(place) else {
-                self.whole.touched(hint);
-                return;
-            };
-            // The hint has only the lower bits of the order. Take the newest order with these bits.
-            let last = trees.next.saturating_sub(1);
-            let order = last.saturating_sub(last.wrapping_sub(hint) & ((1 << PARTITION_SHIFT) - 1));
-            if hint <= last && self.edit(place, |trees| trees.touched(order)) {
-                return;
-            }
+    pub(super) fn touched(&mut self, hint: u64) {
+        let (in_partition, order) = self.orders_of(hint);
+        if !in_partition.is_some_and(|(place, at)| self.edit(place, |trees| trees.touched(at))) {
+            self.whole.touched(order);
         }
-        self.whole.touched(hint);
+    }
+
+    /// Whether [`Self::touched`] would raise a mark.
+    pub(super) fn would_raise(&self, hint: u64) -> bool {
+        let (in_partition, order) = self.orders_of(hint);
+        let in_partition = in_partition.and_then(|(place, at)| self.trees(place)?.is_raisable(at));
+        in_partition.or_else(|| self.whole.is_raisable(order)).unwrap_or(false)
+    }
+
+    /// Where the key of a hint may be: its order in a partition, and among the undivided keys.
+    fn orders_of(&self, hint: u64) -> (Option<(Option<u8>, u64)>, u64) {
+        const MASK: u64 = (1 << PARTITION_SHIFT) - 1;
+        if !self.is_divided() {
+            return (None, hint);
+        }
+        let (place, hint) = (Some((hint >> PARTITION_SHIFT) as u8), hint & MASK);
+        let last = self.trees(place).map(|trees| trees.next.saturating_sub(1));
+        // The hint has only the lower bits of the order. Take the newest order with these bits.
+        let order = |last: u64| (place, last.saturating_sub(last.wrapping_sub(hint) & MASK));
+        (last.filter(|last| hint <= *last).map(order), hint)
     }
 
     /// The elements of a record; `None` for a string or a packed hash.

@@ -64,6 +64,7 @@ mod limits;
 mod machine;
 mod map;
 mod membership;
+mod messages;
 mod operation;
 mod operations;
 mod optimistic_txn;
@@ -98,7 +99,7 @@ pub use elements::{
     CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, QueryCost, Score,
     ScoreRule, Span, Summary, Take, Wanted,
 };
-pub use eviction::most_given;
+pub use eviction::{RESTORED_METADATA_LEVEL, most_given};
 pub use fields::{Field, Fields};
 pub use footprint::Footprint;
 pub use garbage::Garbage;
@@ -112,6 +113,7 @@ pub use limits::{
 };
 pub use machine::Machine;
 pub use membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
+pub use messages::{MESSAGES_LEVEL, Messages, Published};
 pub use operation::Operation;
 pub use operations::{
     Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation,
@@ -122,7 +124,7 @@ pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use partitions::*;
 pub use shards::LOST_SHARD_REVISIONS;
 pub use shards::{
-    CopyBatch, CopyRun, Departing, PartitionMap, Placement, RecoveryPreview, ShardStep, ShardTable,
+    CopyChunk, CopyRun, Departing, PartitionMap, Placement, RecoveryPreview, ShardStep, ShardTable,
     TOMBSTONE_LEVEL, layout,
 };
 pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, SnapshotError};

@@ -6,8 +6,8 @@
 
 use super::{
     Command, LoggedAnswer, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_KEY_BYTES,
-    MAX_KEYSPACE_NAME_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Operation, Query, SessionId, ValueLimit,
-    WriteNumber, highest_level,
+    MAX_KEYSPACE_NAME_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Operation, Query,
+    RESTORED_METADATA_LEVEL, SessionId, ValueLimit, WriteNumber, highest_level,
 };
 use crate::{
     error::{Error, Result},
@@ -107,15 +107,13 @@ impl Command {
 
     /// The feature level that this command needs. Members with an older release cannot apply it.
     pub fn level(&self) -> u32 {
-        let is_planted =
-            matches!(&self.operation, Operation::Set { key, .. } if key == "next-level");
-        if is_planted && planted::has(Bug::NextLevel) {
-            highest_level()
-        } else {
-            let numbered = self.number.map_or(1, |_| WriteNumber::LEVEL);
-            let answered = if self.answers.is_empty() { 1 } else { LoggedAnswer::LEVEL };
-            self.operation.level().max(numbered).max(answered)
+        if planted::has(Bug::NextLevel) && needs_planted_level(&self.operation) {
+            return highest_level();
         }
+        let numbered = self.number.map_or(1, |_| WriteNumber::LEVEL);
+        let answered = if self.answers.is_empty() { 1 } else { LoggedAnswer::LEVEL };
+        let restoring = if self.restored_metadata == 0 { 1 } else { RESTORED_METADATA_LEVEL };
+        self.operation.level().max(numbered).max(answered).max(restoring)
     }
 }
 
@@ -171,4 +169,9 @@ pub(super) fn validate_elements(count: usize, longest: usize) -> Result<()> {
         0 => Err(Error::Invalid("the command names 0 fields or elements; name at least 1".into())),
         _ => ValueLimit::MOST.check(Longest::element(longest)),
     }
+}
+
+/// [`Bug::NextLevel`]: whether this is the one write that needs the level of a later release.
+fn needs_planted_level(operation: &Operation) -> bool {
+    matches!(operation, Operation::Set { key, .. } if key == "next-level")
 }

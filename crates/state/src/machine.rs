@@ -38,8 +38,8 @@ use crate::time::UnixMillis;
 /// 2. The clock never goes back.
 /// 3. Each change of a key, each expiry and each eviction raises the revision by one; all changes
 ///    of a transaction, or of one slice of a deletion, raise it once. A key's version is the
-///    revision at which its value changed last, so it is between 1 and the revision. A restore and
-///    a recovery raise the revision further.
+///    revision at which its value changed last, so it is between 1 and the revision. A restore, a
+///    recovery and a transaction that only publishes raise the revision further.
 /// 4. Keys and bytes are counted exactly. After an entry, a keyspace exceeds its cap only if that
 ///    cap was lowered.
 /// 5. Before the state is open for writes, it has no keys and its revision is 0.
@@ -93,6 +93,8 @@ pub struct Machine {
     pub(super) departures: VecDeque<Arc<Departure>>,
     /// Derived: removed data that is not freed yet, besides that of the keyspaces.
     pub(super) garbage: Garbage,
+    /// Not replicated: see [`Self::take_messages`].
+    pub(super) messages: Vec<(u64, super::Messages)>,
     /// Measures the cost of the current entry. Not replicated: it is empty between entries.
     pub(super) meter: Meter,
     /// Set on a fork that only finds out how much a write would evict.
@@ -137,6 +139,7 @@ impl Machine {
             released: 0,
             departures: VecDeque::new(),
             garbage: Garbage::default(),
+            messages: Vec::new(),
             meter: Meter::default(),
             is_trial: false,
             is_unloaded: false,
@@ -158,6 +161,7 @@ impl Machine {
     ) -> Vec<Applied> {
         let mut hash = self.enter(at, EntryKind::Commands);
         hash.stamp(stamp);
+        self.messages.clear();
         let passed_ms = stamp.now.0.saturating_sub(self.clock.0);
         self.clock = self.clock.max(stamp.now);
         // The history's limit follows the budget, so it is unknown if this entry sets the budget.
@@ -179,6 +183,12 @@ impl Machine {
         self.trim_departures();
         self.state_hash = hash.finish();
         applied
+    }
+
+    /// What the transactions in the last entry with commands have published, each with its
+    /// revision.
+    pub fn take_messages(&mut self) -> Vec<(u64, super::Messages)> {
+        std::mem::take(&mut self.messages)
     }
 
     /// Applies an empty entry, such as the first entry of a new leader.

@@ -413,7 +413,7 @@ operations! { $
     /// A step by which shards agree on who has each keyspace.
     Alone, level 3, number 33: Step(step: crate::ShardStep);
     /// A part of a keyspace that moves to this shard.
-    Alone, level 3, number 34 | 37: Copy(batch: Box<crate::CopyBatch>);
+    Alone, level 3, number 34 | 37: Copy(chunk: Box<crate::CopyChunk>);
     /// Make this cluster a shard, or update the addresses of the shards. Only the leader proposes
     /// this; in a new cluster, it does so before [`Operation::Open`].
     Leaders, level 3, number 32: SetShards {

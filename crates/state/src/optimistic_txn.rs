@@ -23,8 +23,8 @@ use bytes::Bytes;
 use self::repeatable::{ResultDigest, resolve_deadlines, without_checks};
 use super::{
     CollectionQuery, CollectionResult, Compare, Condition, Elements, HashedReadSet, LogPosition,
-    MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Operation, Outcome, Test, Ttl, Txn,
-    TxnOperation, ValueType, Versioned, View,
+    MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Messages, Operation, Outcome, Published,
+    Test, Ttl, Txn, TxnOperation, ValueType, Versioned, View,
     apply::{Change, Meter, Pass, Shared},
     hash::{EntryHash, EntryKind},
     hash_of_key,
@@ -80,6 +80,12 @@ pub struct OptimisticTxn {
     /// Among the loaded keys: the latest deadline that has passed, and the earliest one that has
     /// not. A hashed read set is valid only between the two.
     deadlines: (UnixMillis, Option<UnixMillis>),
+    /// What the commit publishes.
+    messages: Vec<Published>,
+    /// Their [bytes](Published::bytes).
+    message_bytes: usize,
+    /// Whether the commit has [`Messages::Deferred`] instead.
+    defers_messages: bool,
 }
 
 /// From this many used keys on, a transaction is large. It then gets a hashed read set, unless
@@ -120,6 +126,9 @@ impl OptimisticTxn {
             has_replayed: false,
             digest: ResultDigest::default(),
             deadlines: (UnixMillis::default(), None),
+            messages: Vec::new(),
+            message_bytes: 0,
+            defers_messages: false,
         }
     }
 
@@ -142,7 +151,7 @@ impl OptimisticTxn {
     /// to overlap with this one.
     pub fn is_small(&self) -> bool {
         self.read_set.len().max(self.write_set.len()) < MANY_WRITES
-            && self.written_bytes < MANY_BYTES / 8
+            && self.written_bytes + self.message_bytes < MANY_BYTES / 8
             && self.copied.is_empty()
     }
 
@@ -202,7 +211,7 @@ impl OptimisticTxn {
     pub fn write(&mut self, mut operation: Operation) -> Result<Outcome> {
         operation.keys().try_for_each(|key| validate_key(key))?;
         self.view.value_limit.check(operation.longest())?;
-        resolve_deadlines(&mut operation, self.clock());
+        resolve_deadlines(&mut operation, self.clock(), self.feature_level());
         // The length of the stored string, if apply must copy it for this write; else 0.
         let length = match &operation {
             Operation::Overwrite { key, .. } => self.string_len(key),
@@ -291,12 +300,14 @@ impl OptimisticTxn {
         let saved = is_saved.then(|| Box::new((self.view.clone(), self.whole.clone())));
         let (taken, blind_writes, writes) =
             (self.taken.len(), self.blind_writes.len(), self.writes());
-        let before = (self.written_bytes, self.digest);
+        let before = (self.written_bytes, self.digest, self.message_bytes, self.defers_messages);
+        let messages = self.messages.len();
         let done = run(self);
         if done.is_ok() {
             return done;
         }
-        (self.written_bytes, self.digest) = before;
+        (self.written_bytes, self.digest, self.message_bytes, self.defers_messages) = before;
+        self.messages.truncate(messages);
         // The blind writes are undone. A later read must load and compare these keys.
         self.blind_writes.drain(blind_writes..).for_each(|key| drop(self.read_set.remove(&key)));
         let has_written = self.writes() > writes;
@@ -346,6 +357,27 @@ impl OptimisticTxn {
         found.chain(self.field_conditions.iter().cloned())
     }
 
+    /// Lets the commit publish messages, even without writes. That needs
+    /// [`MESSAGES_LEVEL`](super::MESSAGES_LEVEL). Deferred messages must be the only ones.
+    pub fn publish(&mut self, messages: Messages) {
+        self.message_bytes += Published::bytes_of(messages.logged());
+        match messages {
+            Messages::Logged(messages) => self.messages.extend(messages),
+            Messages::Deferred => self.defers_messages = true,
+        }
+        debug_assert!(!self.defers_messages || self.messages.is_empty(), "messages of both kinds");
+    }
+
+    /// Whether it has read or written a key by its name.
+    pub fn uses_keys(&self) -> bool {
+        !self.read_set.is_empty() || !self.field_conditions.is_empty()
+    }
+
+    /// Whether it needs a log entry, because it writes or publishes.
+    pub fn needs_commit(&self) -> bool {
+        self.writes() > 0 || !self.messages.is_empty() || self.defers_messages
+    }
+
     /// The number of writes so far.
     pub fn writes(&self) -> usize {
         self.write_set.len()
@@ -364,7 +396,7 @@ impl OptimisticTxn {
     /// Whether the writes of further commands will probably fit into the same transaction.
     pub fn has_room(&self) -> bool {
         self.writes() < MAX_TXN_OPERATIONS / 4
-            && self.written_bytes < MAX_BATCH_BYTES / 4
+            && self.written_bytes + self.message_bytes < MAX_BATCH_BYTES / 4
             && self.kept_copies_bytes < MANY_COPIED_BYTES
     }
 
@@ -390,10 +422,12 @@ impl OptimisticTxn {
     }
 
     /// The transaction for the log, which has the same effect if the read set is unchanged; `None`
-    /// if there are no writes.
+    /// unless it [needs a commit](Self::needs_commit).
     pub fn into_txn(self) -> Option<Txn> {
         // The evictions before a large write may displace the history that a hashed read set needs.
-        match self.view.feature_level >= METERED_LEVEL && self.written_bytes >= MANY_BYTES {
+        // Without writes, only the compares tell apply which partitions a batch needs.
+        let is_large = self.view.feature_level >= METERED_LEVEL && self.written_bytes >= MANY_BYTES;
+        match is_large || self.writes() == 0 && self.needs_commit() {
             true => self.into_retried_txn(),
             false => self.build_txn(false),
         }
@@ -414,7 +448,7 @@ impl OptimisticTxn {
     /// transaction always gets these.
     fn build_txn(mut self, is_exact: bool) -> Option<Txn> {
         self.merge_writes();
-        if self.write_set.is_empty() {
+        if !self.needs_commit() {
             return None;
         }
         let is_small = self.read_set.len() < MANY_KEYS
@@ -429,10 +463,17 @@ impl OptimisticTxn {
         let is_exact = is_exact || is_small;
         let read = self.read_set.iter().filter(|(_, test)| test.is_some() && !is_exact);
         let keys = read.map(|(key, _)| hash_of_key(self.view.id, key)).collect();
-        let compares = if is_exact { self.read().collect() } else { self.field_conditions };
+        // Apply finds a transaction's partition by its keys, so one without writes needs a compare.
+        let named = self.read().take(usize::from(self.write_set.is_empty())).collect();
+        let compares =
+            if is_exact { self.read().collect() } else { [named, self.field_conditions].concat() };
         let (from, until) = self.deadlines;
         let hashed_reads = Some(HashedReadSet { since: self.before.revision, from, until, keys });
-        Some(Txn { compares, then: self.write_set, hashed_reads, ..Txn::default() })
+        let messages = match self.messages {
+            _ if self.defers_messages => Some(Box::new(Messages::Deferred)),
+            all => (!all.is_empty()).then(|| Box::new(Messages::Logged(all))),
+        };
+        Some(Txn { compares, then: self.write_set, hashed_reads, messages, ..Txn::default() })
     }
 
     /// Records what a key has before its first use. An invalid key is always missing.

@@ -23,9 +23,10 @@ const MIB: usize = 1024 * 1024;
 const MEMORY_DIVISOR: u64 = 64;
 /// The bytes that a write may have in addition to two values of the largest size.
 const WRITE_MARGIN_BYTES: usize = 64 * 1024;
-/// The bytes of the value limit that allow a transaction one write, and the most writes at any
-/// limit.
-const WRITES: (usize, usize) = (40, 400_000);
+/// The bytes of the value limit that allow a transaction one write.
+const BYTES_PER_WRITE: usize = 40;
+/// The most writes of a transaction at any value limit.
+const MAX_WRITES: usize = 400_000;
 /// The keys that a transaction may read for each write that it is allowed.
 const READS_PER_WRITE: usize = 4;
 
@@ -84,7 +85,7 @@ impl ValueLimit {
 
     /// The most keys that a command or a transaction writes.
     pub fn txn_writes(self) -> usize {
-        (self.0 / WRITES.0).clamp(MAX_STAGED_OPERATIONS, WRITES.1)
+        (self.0 / BYTES_PER_WRITE).clamp(MAX_STAGED_OPERATIONS, MAX_WRITES)
     }
 
     /// The most elements that one command names: as many as the longest MSET has arguments.

@@ -10,8 +10,8 @@ use larder_base::{
 };
 use larder_state::{
     Applied, Command, Compare, DecodeError, HashedReadSet, LoggedAnswer, MemberNode, Membership,
-    Operation, Outcome, Policy, Relation, SessionId, Stamp, Test, Txn, TxnOperation, ValueType,
-    Versioned, WriteNumber, codec,
+    Messages, Operation, Outcome, Policy, Published, Relation, SessionId, Stamp, Test, Txn,
+    TxnOperation, ValueType, Versioned, WriteNumber, codec,
 };
 use proptest::prelude::*;
 
@@ -49,13 +49,15 @@ fn command() -> impl Strategy<Value = Command> {
     .boxed();
     let answers = prop::collection::vec(answer(), 0..3);
     let numbers = (prop::option::of(session()), prop::option::of(number()));
-    (any::<u32>(), numbers, operation, answers).prop_map(
-        |(keyspace, (session, number), operation, answers)| Command {
+    let restored_metadata = prop_oneof![Just(0), any::<u32>()];
+    (any::<u32>(), numbers, operation, answers, restored_metadata).prop_map(
+        |(keyspace, (session, number), operation, answers, restored_metadata)| Command {
             keyspace,
             session,
             number,
             operation,
             answers,
+            restored_metadata,
         },
     )
 }
@@ -65,10 +67,16 @@ fn dependent() -> impl Strategy<Value = Txn> {
     let keys = prop::collection::vec(any::<u64>(), 0..5);
     let times = (any::<i64>(), prop::option::of(any::<i64>()));
     let numbers = (any::<u64>(), prop::option::of(any::<u64>()));
-    (txn(), numbers, times, keys).prop_map(|(txn, (since, staged), (from, until), keys)| {
+    let messages = prop::option::of(prop::collection::vec(any::<([u8; 2], Vec<u8>)>(), 0..3));
+    let parts = (txn(), numbers, times, keys, messages);
+    parts.prop_map(|(txn, (since, staged), (from, until), keys, messages)| {
+        let messages = messages.map(|all| {
+            let all: Vec<_> = all.iter().map(|one| Published::copied(&one.0, &one.1)).collect();
+            Box::new(if all.is_empty() { Messages::Deferred } else { Messages::Logged(all) })
+        });
         let (from, until) = (UnixMillis(from), until.map(UnixMillis));
         let hashed_reads = Some(HashedReadSet { since, from, until, keys });
-        Txn { hashed_reads, staged, independent: false, ..txn }
+        Txn { hashed_reads, staged, messages, independent: false, ..txn }
     })
 }
 
@@ -134,6 +142,7 @@ fn txn() -> impl Strategy<Value = Txn> {
             independent,
             hashed_reads: None,
             staged: None,
+            messages: None,
         },
     )
 }
@@ -408,7 +417,7 @@ fn unknown_tags_and_flags_are_refused() {
     let unknown = |bytes: &'static [u8]| {
         matches!(codec::decode_command(Bytes::from_static(bytes)), Err(DecodeError::Unknown { .. }))
     };
-    assert!(unknown(&[1, 32, 0, 5]), "a flag of the command");
+    assert!(unknown(&[1, 64, 0, 5]), "a flag of the command");
     assert!(unknown(&[1, 0, 0, 200]), "an operation");
     assert!(unknown(&[1, 0, 0, 1, 7, 0, 1, b'k', 0]), "a condition");
     assert!(unknown(&[1, 0, 0, 1, 0, 64, 1, b'k', 0]), "a flag of Set");

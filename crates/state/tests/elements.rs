@@ -659,6 +659,7 @@ fn a_type_is_only_read_in_its_own_ways() {
         let txn = Txn {
             hashed_reads: None,
             staged: None,
+            messages: None,
             compares: Vec::new(),
             then: vec![TxnOperation::Query("l".into(), look)],
             otherwise: Vec::new(),

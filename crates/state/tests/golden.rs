@@ -82,6 +82,13 @@ fn commands() -> Vec<(&'static str, Command)> {
     let then = vec![TxnOperation::Write(set("b", "2"))];
     let dependent = Txn { then, hashed_reads: Some(hashed_reads), ..Txn::default() };
     let hashed_reads = HashedReadSet { since: 1, from: UnixMillis(0), until: None, keys: vec![] };
+    let publishing = |messages| {
+        let (hashed_reads, messages) = (Some(hashed_reads.clone()), Some(Box::new(messages)));
+        Command::new(Operation::Txn(Txn { hashed_reads, messages, ..Txn::default() }))
+    };
+    let logged = larder_state::Published::copied(b"news", b"hello");
+    let logged = publishing(larder_state::Messages::Logged(vec![logged]));
+    let deferred = publishing(larder_state::Messages::Deferred);
     let staged = Txn { hashed_reads: Some(hashed_reads), staged: Some(300), ..Txn::default() };
     let operation = codec::encode_txn_operation(&TxnOperation::Write(set("b", "2")));
     let stage = Operation::Stage { id: 300, operations: vec![operation] };
@@ -103,7 +110,10 @@ fn commands() -> Vec<(&'static str, Command)> {
                 increment(-2, 5, None),
             ])),
         ),
+        ("command-txn-messages", logged),
+        ("command-txn-deferred-messages", deferred),
         ("command-numbered", Command { number: Some(number), ..Command::new(set("k", "v")) }),
+        ("command-restored", Command { restored_metadata: 300, ..Command::new(set("k", "v")) }),
         (
             "command-answered",
             Command {
@@ -214,6 +224,7 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
     let txn = Txn {
         hashed_reads: None,
         staged: None,
+        messages: None,
         compares: vec![
             compare(Test::Exists(true)),
             compare(Test::Exists(false)),

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use larder_base::error::Error;
 use larder_state::{
-    Command, Compare, Condition, FEATURE_LEVEL, HashEdit, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS,
-    MAX_BATCH_PREVIOUS, MAX_KEY_BYTES, MAX_QUERY_KEYS, MAX_TTL_MS, MAX_TXN_OPERATIONS,
-    MAX_VALUE_BYTES, Operation, Policy, Query, Relation, SESSION_IDLE_MS, SessionId, Test,
-    TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType, validate_key,
-    validate_keyspace_name,
+    Command, Compare, Condition, DEFAULT_SESSION_IDLE_MS, FEATURE_LEVEL, HashEdit, MAX_BATCH_BYTES,
+    MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_KEY_BYTES, MAX_QUERY_KEYS, MAX_SESSION_IDLE_MS,
+    MAX_TTL_MS, MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, MIN_SESSION_IDLE_MS, Operation, Policy, Query,
+    Relation, SessionId, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType,
+    validate_key, validate_keyspace_name,
 };
 
 use crate::support::{boot, in_session, set, set_if};
@@ -176,6 +176,7 @@ fn txn(compares: usize, then: usize, otherwise: usize) -> Txn {
     Txn {
         hashed_reads: None,
         staged: None,
+        messages: None,
         compares: vec![compare; compares],
         then: vec![TxnOperation::Get(zeros(1)); then],
         otherwise: vec![TxnOperation::Write(set("a", "1")); otherwise],
@@ -255,11 +256,11 @@ fn keyspace_names_have_1_to_63_allowed_characters() {
 
 #[test]
 fn sessions_are_idle_for_1_second_to_24_hours() {
-    let (least, default, most) = SESSION_IDLE_MS;
-    assert!((least..=most).contains(&default));
+    let (least, most) = (MIN_SESSION_IDLE_MS, MAX_SESSION_IDLE_MS);
+    assert!((least..=most).contains(&DEFAULT_SESSION_IDLE_MS));
     let open = |session| move |idle_ms| check(Operation::OpenSession { session, idle_ms });
     assert_between(open(1), least, most);
-    assert_invalid(open(0)(default), &[0]);
+    assert_invalid(open(0)(DEFAULT_SESSION_IDLE_MS), &[0]);
 }
 
 #[test]

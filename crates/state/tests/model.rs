@@ -566,6 +566,7 @@ pub(crate) fn txn() -> impl Strategy<Value = Txn> {
             independent,
             hashed_reads: None,
             staged: None,
+            messages: None,
         },
     )
 }

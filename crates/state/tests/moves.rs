@@ -80,20 +80,20 @@ impl Shards {
     }
 
     /// Brings the copy up to date, and returns how many bytes that took.
-    fn copy(&mut self, batch_bytes: usize) -> usize {
-        self.copy_at_most(u64::MAX, batch_bytes)
+    fn copy(&mut self, chunk_bytes: usize) -> usize {
+        self.copy_at_most(u64::MAX, chunk_bytes)
     }
 
     /// The same, but it pauses after so many bytes of keys that the target has never had.
-    fn copy_at_most(&mut self, new_bytes: u64, batch_bytes: usize) -> usize {
-        let (now, mut batches) = (self.machines[0].departing(KEYSPACE, None).unwrap(), Vec::new());
-        let send = |batch| {
-            batches.push(batch);
+    fn copy_at_most(&mut self, new_bytes: u64, chunk_bytes: usize) -> usize {
+        let (now, mut chunks) = (self.machines[0].departing(KEYSPACE, None).unwrap(), Vec::new());
+        let send = |chunk| {
+            chunks.push(chunk);
             Ok::<_, ()>(())
         };
-        self.run.catch_up_until(now, batch_bytes, |bytes| bytes >= new_bytes, send).unwrap();
-        let bytes = batches.iter().map(|batch| batch.bytes()).sum();
-        batches.into_iter().for_each(|batch| self.done(1, Operation::Copy(Box::new(batch))));
+        self.run.catch_up_until(now, chunk_bytes, |bytes| bytes >= new_bytes, send).unwrap();
+        let bytes = chunks.iter().map(|chunk| chunk.bytes()).sum();
+        chunks.into_iter().for_each(|chunk| self.done(1, Operation::Copy(Box::new(chunk))));
         bytes
     }
 
@@ -123,12 +123,12 @@ impl Shards {
     }
 
     /// Ends the move, and checks that the target has all that the source had.
-    fn finish(&mut self, batch_bytes: usize) {
+    fn finish(&mut self, chunk_bytes: usize) {
         // Both shards are at the same time, and nothing is left to expire.
         self.write(0, set("last", ""));
         let before = all_of(&self.machines[0]);
         self.freeze();
-        self.copy(batch_bytes);
+        self.copy(chunk_bytes);
         self.decide();
         assert!(before == all_of(&self.machines[1]), "{before:?}\n{:?}", all_of(&self.machines[1]));
     }
@@ -176,7 +176,7 @@ proptest! {
     #[test]
     fn a_keyspace_arrives_as_it_was(
         rounds in prop::collection::vec(prop::collection::vec((0..5_i64, operation()), 0..40), 1..7),
-        batch_bytes in 1..2000_usize,
+        chunk_bytes in 1..2000_usize,
         new_bytes in 0..1500_u64,
         levels in [3..=FEATURE_LEVEL, 3..=FEATURE_LEVEL],
     ) {
@@ -184,7 +184,7 @@ proptest! {
         (0..2).for_each(|shard| shards.done(shard, Operation::RaiseLevel(levels[shard])));
         for (at, round) in rounds.into_iter().enumerate() {
             if at > 0 {
-                shards.copy_at_most(new_bytes, batch_bytes);
+                shards.copy_at_most(new_bytes, chunk_bytes);
             }
             // A node of the target may begin with a snapshot at any time.
             shards.machines[1] = restore(&sections(&shards.machines[1])).unwrap();
@@ -193,7 +193,7 @@ proptest! {
                 shards.write(0, operation);
             }
         }
-        shards.finish(batch_bytes);
+        shards.finish(chunk_bytes);
     }
 }
 
@@ -233,7 +233,7 @@ fn of_large_collections_only_the_changes_travel_again() {
 }
 
 #[test]
-fn without_the_last_batch_the_keyspace_stays() {
+fn without_the_last_chunk_the_keyspace_stays() {
     let mut shards = Shards::new();
     shards.write(0, set("key", "value"));
     shards.copy(1000);

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use larder_base::time::UnixMillis;
 use larder_state::{
-    Condition, Found, HashEdit, Machine, Operation, OptimisticTxn, Outcome, Query, TouchCondition,
-    Ttl, TtlChange, ValueType,
+    CollectionQuery, Condition, Found, HashEdit, Machine, Messages, Operation, OptimisticTxn,
+    Outcome, Published, Query, TouchCondition, Ttl, TtlChange, ValueType, Wanted,
 };
 use proptest::{prelude::*, sample::select};
 
@@ -31,6 +31,44 @@ fn a_limiter_whose_window_ends_before_the_commit_leaves_no_key_without_a_ttl() {
         apply(&mut machine, 1001, vec![Operation::Txn(script.into_txn().unwrap())]);
         assert_eq!(copy(&machine).get(&key()).is_some(), leaves_key);
     }
+}
+
+#[test]
+fn a_relative_ttl_of_a_field_counts_from_the_commit() {
+    for (level, deadline) in [(6, 1100), (7, 5100)] {
+        let (mut machine, key) = (machine_at(level), Bytes::from("a"));
+        let mut script = copy_at(&machine, 1000, 1000);
+        let edit = HashEdit::Put(vec![("f".into(), Some("v".into()), Ttl::After(100))]);
+        script.write(Operation::EditHash { key: key.clone(), edit }).unwrap();
+        apply(&mut machine, 5000, vec![Operation::Txn(script.into_txn().unwrap())]);
+        let wanted = Wanted::Deadlines(vec!["f".into()]);
+        let query = CollectionQuery { value_type: ValueType::Hash, wanted };
+        let found = copy_at(&machine, 1000, 1000).query(&key, &query, usize::MAX).unwrap();
+        assert_eq!(found.numbers, [Some(deadline)]);
+    }
+}
+
+#[test]
+fn a_transaction_that_commits_publishes_at_a_revision_of_its_own() {
+    let (mut machine, key) = (machine_at(7), Bytes::from("a"));
+    let messages = |text: &str| Messages::Logged(vec![Published::copied(b"news", text.as_bytes())]);
+    let script = |text, writes: bool| {
+        let mut script = copy(&machine);
+        script.get(&key);
+        let undone = script.attempt(|script| {
+            script.publish(messages("undone"));
+            Err::<(), _>(())
+        });
+        assert!(undone.is_err() && !script.needs_commit());
+        script.publish(messages(text));
+        writes.then(|| script.write(increment(key.clone())));
+        Operation::Txn(script.into_txn().unwrap())
+    };
+    let scripts = vec![script("read", false), script("written", true), script("stale", false)];
+    let before = machine.revision();
+    apply(&mut machine, 1000, scripts);
+    let expected = [(before + 1, messages("read")), (before + 2, messages("written"))];
+    assert_eq!(machine.take_messages(), expected);
 }
 
 /// Writes whose deadlines lie around the clocks of the copy and of apply.

@@ -373,6 +373,7 @@ fn transaction(step: &str) -> Txn {
     Txn {
         hashed_reads: None,
         staged: None,
+        messages: None,
         compares: parts(compares).iter().map(compare).collect(),
         then: branch(then),
         otherwise: branch(otherwise),

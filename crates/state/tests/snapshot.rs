@@ -344,7 +344,7 @@ fn orders_too_large_for_a_record_are_refused() {
         let version = u16::from_le_bytes([changed[place][2], changed[place][3]]);
         changed[place] = section(kind, version, 1, &[head, behind, &too_large, rest].concat());
     };
-    // First the next order of the keyspace, which precedes the hands, the turn and the ghost
+    // First the next order of the keyspace, which precedes the hands, the credit and the ghost
     // buckets; then the order of the key, which precedes its value.
     replace(5, &[], 1, &[0, 0, 0, 0]);
     replace(10, &[1, b'a', 1, 0], 0, &[1, b'1']);

@@ -145,8 +145,8 @@ fn a_partition_moves_as_it_is_and_only_its_owner_serves_it() {
     done(&mut source, set(&stays, "new"));
     let now = source.departing(keyspace, partition).unwrap();
     let frozen = now.freeze().unwrap();
-    let send = |batch| {
-        done(&mut target, Operation::Copy(Box::new(batch)));
+    let send = |chunk| {
+        done(&mut target, Operation::Copy(Box::new(chunk)));
         Ok::<_, ()>(())
     };
     CopyRun::new(7, 0).catch_up(now, 64, send).unwrap();

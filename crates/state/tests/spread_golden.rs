@@ -41,8 +41,8 @@ fn amid_a_move() -> ([Machine; 2], Vec<Command>) {
     let freeze = ShardStep::Freeze { keyspace: 0, partition, target: 1, target_revision: 0 };
     done(&mut source, Operation::Step(freeze));
     let mut copies = Vec::new();
-    let send = |batch| {
-        copies.push(Command::new(Operation::Copy(Box::new(batch))));
+    let send = |chunk| {
+        copies.push(Command::new(Operation::Copy(Box::new(chunk))));
         Ok::<_, ()>(())
     };
     CopyRun::new(7, 0).catch_up(source.departing(0, partition).unwrap(), 1000, send).unwrap();

@@ -136,6 +136,10 @@ pub struct SpaceWatch {
     unclaimed: AtomicU64,
     /// The free bytes at the last check, minus `reserved`.
     free: AtomicU64,
+    /// The free bytes at the last check.
+    unused: AtomicU64,
+    /// The size of the snapshots at the last check.
+    snapshots: AtomicU64,
 }
 
 impl SpaceWatch {
@@ -152,6 +156,8 @@ impl SpaceWatch {
             next_snapshot: AtomicU64::new(0),
             unclaimed: AtomicU64::new(u64::MAX),
             free: AtomicU64::new(u64::MAX),
+            unused: AtomicU64::new(0),
+            snapshots: AtomicU64::new(0),
         };
         watch.check();
         watch
@@ -198,6 +204,16 @@ impl SpaceWatch {
     /// The free bytes above 5/4 of the watermark, as of the last check.
     pub fn headroom(&self) -> u64 {
         self.free.load(Relaxed).saturating_sub(self.policy.watermark / 4 * 5)
+    }
+
+    /// The free bytes, as of the last check.
+    pub fn unused_bytes(&self) -> u64 {
+        self.unused.load(Relaxed)
+    }
+
+    /// The size of the snapshots, as of the last check.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshots.load(Relaxed)
     }
 
     /// Whether a snapshot of `bytes` fits with a smaller margin than [`Self::fits`] needs. For a
@@ -251,6 +267,8 @@ impl SpaceWatch {
         let Ok(unused) = (self.probe)(&self.dir) else { return };
         let free = unused.saturating_sub(self.reserved());
         self.free.store(free, Relaxed);
+        self.unused.store(unused, Relaxed);
+        self.snapshots.store(snapshot::all_bytes(&self.dir), Relaxed);
         self.unclaimed.store(unused.saturating_sub(self.pending()), Relaxed);
         let SpacePolicy { watermark, reserve } = self.policy;
         self.ample.store(free >= 2 * watermark, Relaxed);

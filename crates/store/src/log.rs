@@ -1,4 +1,4 @@
-//! The Raft log, the vote and the committed index: durable, ordered, and synced in batches.
+//! The Raft log, the vote and the committed index: durable, ordered, and synced by group commit.
 //!
 //! The consensus library appends without waiting. [`Log::append`] makes entries readable at once
 //! and calls back when they are on stable storage.
@@ -67,7 +67,7 @@ use uuid::Uuid;
 
 use self::{
     mark::{MARK_EVERY, Marker, Owner, VoteFile},
-    memory::{Budget, Memory, cost},
+    memory::{Memory, ReadLimit, cost},
     queue::{Failure, Op, Queue, Shared},
     recover::Opened,
     writer::Writer,
@@ -315,7 +315,7 @@ impl Log {
     pub fn read(&self, from: u64, to_exclusive: u64, max_bytes: usize) -> io::Result<Vec<Record>> {
         let shared = &self.inner.shared;
         'again: loop {
-            let mut budget = Budget::new(max_bytes);
+            let mut limit = ReadLimit::new(max_bytes);
             let mut found: Vec<Record> = Vec::new();
             let (mut at, epoch) = {
                 let memory = shared.memory.lock();
@@ -332,18 +332,18 @@ impl Log {
                         continue 'again;
                     }
                     let to = to_exclusive.min(memory.next());
-                    if at >= to || budget.spent {
+                    if at >= to || limit.is_reached {
                         return Ok(found);
                     }
                     if at >= memory.tail_from() {
-                        memory.copy_tail(at, to, &mut budget, &mut found);
+                        memory.copy_tail(at, to, &mut limit, &mut found);
                         return Ok(found);
                     }
                     to.min(memory.tail_from())
                 };
                 let mut hole = Ok(None);
                 (shared.on_wait)(&mut || {
-                    hole = shared.segments.read(at, on_disk_to, &mut budget, &mut found);
+                    hole = shared.segments.read(at, on_disk_to, &mut limit, &mut found);
                 });
                 let hole = hole?;
                 if overtaken(&shared.memory.lock(), at) {
@@ -452,7 +452,12 @@ impl Log {
     /// How many more bytes of data the disk can hold. Each byte may be in the log, in the newest
     /// snapshot and in the next one.
     pub fn data_capacity(&self) -> u64 {
-        self.space().headroom().saturating_add(self.inner.shared.spares.surplus_bytes()) / 3
+        self.headroom() / 3
+    }
+
+    /// The bytes that the log and the snapshots may still take before writes are refused.
+    pub fn headroom(&self) -> u64 {
+        self.space().headroom().saturating_add(self.inner.shared.spares.surplus_bytes())
     }
 
     /// For how long the disk of the data directory has hung. `None` while it works.

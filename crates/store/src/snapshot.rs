@@ -230,10 +230,19 @@ impl Snapshots {
 
 /// The size of the snapshots that are being written in the data directory `dir`, in bytes.
 pub(super) fn unfinished_bytes(dir: &Path) -> u64 {
+    bytes_of_files(dir, TEMPORARY)
+}
+
+/// The size of all snapshots in the data directory `dir`, finished or not, in bytes.
+pub(super) fn all_bytes(dir: &Path) -> u64 {
+    bytes_of_files(dir, "")
+}
+
+fn bytes_of_files(dir: &Path, suffix: &str) -> u64 {
     let Ok(entries) = fs::read_dir(layout::snapshots(dir)) else { return 0 };
-    let unfinished =
-        entries.flatten().filter(|entry| entry.file_name().to_string_lossy().ends_with(TEMPORARY));
-    unfinished.filter_map(|entry| entry.metadata().ok()).map(|about| about.len()).sum()
+    let files =
+        entries.flatten().filter(|entry| entry.file_name().to_string_lossy().ends_with(suffix));
+    files.filter_map(|entry| entry.metadata().ok()).map(|about| about.len()).sum()
 }
 
 /// The snapshot files whose names begin with `prefix`, oldest first.

@@ -57,9 +57,9 @@ fn a_flipped_bit_never_loses_data_silently() {
     let vote = VoteRecord { term: 2, node: 7, committed: true };
     {
         let (log, _) = Log::open(options(dir.path())).unwrap();
-        for batch in 0..=last / 40 {
-            let batch = (batch * 40..(batch + 1) * 40).map(|index| record(index, size(index)));
-            wait(|done| log.append(batch.collect(), done).unwrap()).unwrap();
+        for group in 0..=last / 40 {
+            let group = (group * 40..(group + 1) * 40).map(|index| record(index, size(index)));
+            wait(|done| log.append(group.collect(), done).unwrap()).unwrap();
         }
         wait(|done| log.save_vote(vote, done)).unwrap();
         wait(|done| log.purge(record(199, 0).position(), done)).unwrap();
@@ -110,11 +110,11 @@ fn the_disk_use_of_a_log_that_is_purged_stays_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = Log::open(options(dir.path())).unwrap();
     let mut highest = 0;
-    for batch in 0..2_000_u64 {
-        let records = (batch * 100..(batch + 1) * 100).map(|index| record(index, 500)).collect();
+    for group in 0..2_000_u64 {
+        let records = (group * 100..(group + 1) * 100).map(|index| record(index, 500)).collect();
         wait(|done| log.append(records, done).unwrap()).unwrap();
-        if batch % 20 == 19 {
-            let next = (batch + 1) * 100;
+        if group % 20 == 19 {
+            let next = (group + 1) * 100;
             if let Some(upto) = next.checked_sub(4_001) {
                 let upto = Position { term: 1 + upto / 1000, index: upto };
                 wait(|done| log.purge(upto, done)).unwrap();

@@ -1,14 +1,20 @@
-//! The vocabulary of requests: conditions, eviction policies, consistency levels, and limits. The
-//! client and the replicated state share these types, so this crate depends on nothing.
+//! The vocabulary of requests: conditions, eviction policies, consistency levels, limits and
+//! events. Client and server share these types, so this crate depends on no other part of Larder.
 
+mod event;
 pub mod slots;
 
 use std::{fmt, str::FromStr, time::Duration};
+
+pub use event::Event;
 
 /// The most bytes of keys and values in a batch or a transaction, unless it has a large value.
 pub const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// A client that sends this header accepts responses of any size.
 pub const LARGE_VALUES_HEADER: &str = "larder-large-values";
+/// With this header, a restore says how many counted bytes of stream metadata it has brought to
+/// the keyspace. An administrator's write may exceed the max memory by as many, up to 1/32.
+pub const RESTORED_METADATA_HEADER: &str = "larder-restored-metadata";
 /// The most outcomes kept per session, and so the most unacknowledged writes in flight.
 pub const MAX_SESSION_OUTCOMES: usize = 256;
 

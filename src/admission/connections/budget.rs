@@ -4,6 +4,11 @@
 //! (`permits`). Beyond that, all uses borrow from this budget. Its size is measured, so
 //! memory that nobody has declared makes it smaller. [`super::pressure`] takes loans back.
 //!
+//! The budget is half of the free memory, measured every 100 ms. An open MULTI, or a Redis command
+//! above 1.5 MiB, borrows only while twice `client_bytes` of the budget remain. So on a full node
+//! it waits instead. HTTP/2 windows, connections and long requests take no loans, but follow the
+//! same measurement.
+//!
 //! # Invariants
 //! - Nobody waits for a loan. So holding one cannot cause a deadlock.
 //! - An address gets at most three quarters of the budget.

@@ -3,6 +3,10 @@
 //!
 //! cgroup v2 charges the queues of sockets to the process. So this module bounds the send queues,
 //! and counts a full one (a *backlog*) as memory in use.
+//!
+//! Connections may always take a sixth of the memory limit. Beyond that, a port admits one only if
+//! memory would not be short even if every connection took its footprint once more. The margin is
+//! for connections that are still silent, and so have allocated nothing yet.
 
 use std::{
     io,

@@ -93,7 +93,7 @@ impl Connection {
     fn is_idle(&self) -> bool {
         !self.is_link()
             && self.requests.load(Relaxed) == 0
-            && self.turns.lock().is_empty()
+            && self.waits.lock().is_empty()
             && !self.has_backlog()
     }
 }

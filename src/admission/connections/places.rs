@@ -4,6 +4,9 @@
 //! A new connection replaces an idle one, or one of an IP address that has more connections.
 //! Otherwise it is *surplus*: its requests on data are refused, but admins and probes get through.
 //!
+//! A gRPC connection is idle without a call. A Redis connection is idle after a minute without a
+//! command, unless it has a subscription, tracking, WATCH or MULTI.
+//!
 //! # Invariants
 //! - An address that holds fewer connections than another one loses none to a newcomer.
 //! - A client that is in use loses its connection to no newcomer of its own address.
@@ -242,7 +245,7 @@ impl Connection {
     }
 
     /// Ends a connection that was not admitted, after its requests in progress.
-    pub fn turn_away(&self) {
+    pub fn refuse(&self) {
         self.end("it is new, and the port is at its limit of connections that are in use");
     }
 

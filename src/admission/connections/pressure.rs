@@ -11,6 +11,8 @@
 //! [keep](Connection::set_keeps_loan) their loans between requests. From `Exhausted` on, it also
 //! closes stalled clients without a loan, and borrowers that do not wait for the node. The largest
 //! go first, and only as many as are needed.
+//!
+//! With a limit of 512 MiB, the four levels begin at 419, 451, 480 and 496 MiB in use.
 
 use std::{
     cmp::Reverse,
@@ -28,7 +30,7 @@ use crate::memory::{self, Level, Pressure};
 /// The bytes to free in addition to the excess, because other clients allocate meanwhile.
 const MARGIN_BYTES: u64 = 8 << 20;
 /// The most that an unfinished request or an unread reply takes without a loan or a permit.
-const TURN_BYTES: u64 = 16 * 1024;
+const WAIT_BYTES: u64 = 16 * 1024;
 /// The unread frames that a paused stream or a large reply normally has. They do not count.
 const FEW_UNREAD: usize = 8;
 /// The time between two measurements near the limit. The data can grow by 4 MiB meanwhile.
@@ -125,7 +127,7 @@ impl Connection {
             self.unfinished.load(Relaxed).saturating_sub(self.held_requests.load(Relaxed));
         let unfinished = if self.is_link() { 0 } else { unfinished as u64 };
         let unread = self.unread_replies().saturating_sub(FEW_UNREAD) as u64;
-        self.borrowed_bytes() as u64 + self.backlog_bytes() + (unfinished + unread) * TURN_BYTES
+        self.borrowed_bytes() as u64 + self.backlog_bytes() + (unfinished + unread) * WAIT_BYTES
     }
 }
 
@@ -150,7 +152,7 @@ mod tests {
             assert!(one.resize_loan(&mut loan, mib << 20));
             loan
         });
-        let _turns = [small.wait(), large.wait(), paused.wait(), unfinished.wait_for_request()];
+        let _waits = [small.wait(), large.wait(), paused.wait(), unfinished.wait_for_request()];
         let _arriving = (permitted.wait_for_request(), permitted.hold_request());
         let _requests = [keeper, waiting].map(Connection::request);
         keeper.set_keeps_loan(true);

@@ -78,7 +78,7 @@ impl Connection {
         let take = |count| (count < MOST_WIDENED && fits(count)).then_some(count + 1);
         if !self.is_widened.load(Relaxed)
             && is_small()
-            && self.port.group.widened.fetch_update(Relaxed, Relaxed, take).is_ok()
+            && self.port.group.widened.try_update(Relaxed, Relaxed, take).is_ok()
         {
             self.is_widened.store(true, Relaxed);
             // If this fails, the queue only stays small.

@@ -1,12 +1,18 @@
 //! Finds the clients that stall, and closes their connections when others wait for their memory.
 //!
-//! It is a client's *turn* while it must read a reply or finish a request. A client *stalls* if its
-//! socket makes no progress during a turn for some time, or if one turn lasts too long. A client
-//! that waits for the node has no turn, so it never stalls.
+//! A *client wait* lasts while a client must read a reply or finish a request. A client *stalls* if
+//! its socket makes no progress during such a wait for some time, or if one wait lasts too long. A
+//! client that waits for the node has no client wait, so it never stalls.
 //!
 //! Time counts in *looks*: checks of all connections, at least 100 ms apart. A pause of the node
 //! itself is then a single look, and blames no client. Events are stamped with an *activity
 //! number*, a counter that rises whenever any client is active, and each look records that counter.
+//!
+//! A request that has waited a second for memory closes stalled connections. A client then counts
+//! as stalled if:
+//! - an unread reply has moved less than 16 KiB in 1.5 s, or an unfinished request or MULTI in 3 s.
+//!   Just after another stall 0.4 s is enough, because many stalled clients may be in the queue; or
+//! - one message has taken 8 s.
 
 use std::{
     collections::VecDeque,
@@ -21,8 +27,8 @@ use tokio::time::{Instant, sleep};
 use super::{Connection, GroupState, LOOK_INTERVAL};
 use crate::memory;
 
-/// From this many open turns on a port, each new turn tries to close a stalled connection.
-pub(super) const MAX_TURNS: usize = 16 * 1024;
+/// From this many open client waits on a port, each new wait tries to close a stalled connection.
+pub(super) const MAX_WAITS: usize = 16 * 1024;
 /// A socket makes progress each time it has moved this many bytes.
 pub(super) const PROGRESS_BYTES: usize = 16 * 1024;
 /// The looks without progress after which a client stalls, if others wait for the memory of
@@ -34,9 +40,9 @@ pub(super) const STALL_LOOKS: usize = 15;
 /// The looks without progress if memory is urgent, or soon after another client was closed for
 /// stalling: many stalled clients may be in the queue.
 const CROWD_LOOKS: usize = 4;
-/// A client also stalls if one turn lasts this many looks, because its progress may be on other
-/// streams.
-pub(super) const TURN_LOOKS: usize = 80;
+/// A client also stalls if one client wait lasts this many looks, because its progress may be on
+/// other streams.
+pub(super) const WAIT_LOOKS: usize = 80;
 /// How long a request waits for memory before it closes stalled connections.
 const WAIT_BEFORE_CLOSING: Duration = Duration::from_secs(1);
 /// How many waiters of each kind wake for every look. The others sleep longer, because the timers
@@ -75,7 +81,7 @@ impl Looks {
     fn advance(&mut self, activities: u64) {
         if self.newest.is_none_or(|at| at.elapsed() >= LOOK_INTERVAL) {
             self.newest = Some(Instant::now());
-            self.activities.truncate(TURN_LOOKS);
+            self.activities.truncate(WAIT_LOOKS);
             self.activities.push_front(activities);
             self.handled.clear();
             self.waiters = [0; 2];
@@ -116,7 +122,7 @@ impl GroupState {
     }
 
     /// The two activity numbers for `Connection::stalls`: progress before the first is too old, and
-    /// so is a turn that began before the second. `None` if another waiter has handled this
+    /// so is a wait that began before the second. `None` if another waiter has handled this
     /// shortage in the newest look.
     fn look(&self, shortage: Shortage) -> Option<[u64; 2]> {
         let mut looks = self.looks.lock();
@@ -138,7 +144,7 @@ impl GroupState {
             Shortage::Memory if !is_urgent() => STALL_LOOKS,
             _ => CROWD_LOOKS,
         };
-        Some([still, TURN_LOOKS].map(|ago| looks.activities.get(ago).map_or(0, |at| *at)))
+        Some([still, WAIT_LOOKS].map(|ago| looks.activities.get(ago).map_or(0, |at| *at)))
     }
 
     /// The stalled connections that hold this memory. Of the waiters for replies or requests, only
@@ -182,33 +188,33 @@ impl Connection {
         }
     }
 
-    /// Begins a turn of the client, which lasts until the result is dropped.
-    pub fn wait(self: &Arc<Self>) -> ClientsTurn {
+    /// Begins a wait for the client, which lasts until the result is dropped.
+    pub fn wait(self: &Arc<Self>) -> ClientWait {
         let since = self.port.group.next();
-        self.turns.lock().insert(since);
-        if self.port.turns.fetch_add(1, Relaxed) >= MAX_TURNS {
+        self.waits.lock().insert(since);
+        if self.port.waits.fetch_add(1, Relaxed) >= MAX_WAITS {
             self.port.group.cut_stalled(Shortage::Replies);
         }
-        ClientsTurn { connection: Arc::clone(self), since, is_request: false }
+        ClientWait { connection: Arc::clone(self), since, is_request: false }
     }
 
     /// How many frames and messages the client must read. A link has limits of its own.
     pub fn unread_replies(&self) -> usize {
-        let turns = if self.is_link() { 0 } else { self.turns.lock().len() };
-        turns.saturating_sub(self.unfinished.load(Relaxed))
+        let waits = if self.is_link() { 0 } else { self.waits.lock().len() };
+        waits.saturating_sub(self.unfinished.load(Relaxed))
     }
 
-    /// The turns of all clients of its port.
-    pub fn port_turns(&self) -> usize {
-        self.port.turns.load(Relaxed)
+    /// The waits for all clients of its port.
+    pub fn port_waits(&self) -> usize {
+        self.port.waits.load(Relaxed)
     }
 
-    /// A turn for the rest of a request, whose beginning takes memory however small it is.
-    pub fn wait_for_request(self: &Arc<Self>) -> ClientsTurn {
-        let mut turn = self.wait();
+    /// A wait for the rest of a request, whose beginning takes memory however small it is.
+    pub fn wait_for_request(self: &Arc<Self>) -> ClientWait {
+        let mut wait = self.wait();
         self.unfinished.fetch_add(1, Relaxed);
-        turn.is_request = true;
-        turn
+        wait.is_request = true;
+        wait
     }
 
     /// Notes that the connection has memory for a request, until the result is dropped.
@@ -246,34 +252,34 @@ impl Connection {
         }
     }
 
-    /// Whether the client has made no progress in a turn since the activity number `recently`, or
-    /// has a turn from before `long_ago`.
+    /// Whether the client has made no progress in a wait since the activity number `recently`, or
+    /// has a wait from before `long_ago`.
     fn stalls(&self, [recently, long_ago]: [u64; 2]) -> bool {
-        let Some(oldest) = self.turns.lock().first().copied() else { return false };
+        let Some(oldest) = self.waits.lock().first().copied() else { return false };
         let is_still = oldest.max(self.last_progress.load(Relaxed)) < recently;
         is_still || oldest < long_ago && !self.is_link()
     }
 
     /// Whether it has requests in progress, and nothing to read or to send.
     pub(super) fn waits_for_node(&self) -> bool {
-        self.requests.load(Relaxed) > 0 && self.turns.lock().is_empty()
+        self.requests.load(Relaxed) > 0 && self.waits.lock().is_empty()
     }
 }
 
 /// Something that the client must read or send, and that the node waits for.
-pub struct ClientsTurn {
+pub struct ClientWait {
     connection: Arc<Connection>,
-    /// The activity number at which the turn began.
+    /// The activity number at which the wait began.
     since: u64,
     /// Whether the client must finish a request. Otherwise it must read.
     is_request: bool,
 }
 
-impl Drop for ClientsTurn {
+impl Drop for ClientWait {
     fn drop(&mut self) {
         self.connection.record_activity();
-        self.connection.turns.lock().remove(&self.since);
-        self.connection.port.turns.fetch_sub(1, Relaxed);
+        self.connection.waits.lock().remove(&self.since);
+        self.connection.port.waits.fetch_sub(1, Relaxed);
         self.connection.unfinished.fetch_sub(self.is_request.into(), Relaxed);
     }
 }

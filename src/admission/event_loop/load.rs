@@ -1,8 +1,9 @@
 //! Decides when guests leave the loop. There are three reasons.
 //!
-//! - **A long turn.** A *turn* lasts until no task is ready, so no task of Raft waits for longer.
-//!   Once a turn has taken too much CPU time or too many threads, every guest that is still to run
-//!   leaves. The kernel then shares the CPU between loop and pool, even if there is less than one.
+//! - **A long iteration.** An *iteration* lasts until no task is ready, so no task of Raft waits
+//!   for longer. Once an iteration has taken too much CPU time or too many threads, every guest
+//!   that is still to run leaves. The kernel then shares the CPU between loop and pool, even if
+//!   there is less than one.
 //! - **A busy loop**, if the node has another CPU. An eighth of the guests leaves for each period
 //!   in which the loop has used nearly all of its CPU, and returns for each quiet one.
 //! - **A closed loop**, while Raft's own work holds a lock that guests need.
@@ -25,17 +26,17 @@ use super::guest;
 use crate::{admission::ThreadTime, threshold};
 
 threshold! {
-    /// A turn may poll guests so often, even if that takes little time. With a lower value, the
-    /// simulation moves guests in the middle of any request.
-    const TURN_POLLS = 2048, at least 0;
+    /// An iteration may poll guests so often, even if that takes little time. With a lower value,
+    /// the simulation moves guests in the middle of any request.
+    const ITERATION_POLLS = 2048, at least 0;
 }
-/// A turn may take this much real time, and then [`TURN_CPU_TIME`]. Only the second clock needs a
-/// system call.
-const TURN_REAL_TIME: Duration = Duration::from_millis(2);
+/// An iteration may take this much real time, and then [`ITERATION_CPU_TIME`]. Only the second
+/// clock needs a system call.
+const ITERATION_REAL_TIME: Duration = Duration::from_millis(2);
 /// Together a tenth of the default interval of heartbeats.
-const TURN_CPU_TIME: Duration = Duration::from_millis(8);
-/// A turn may continue on so many new threads. Each of them measures its time anew.
-const TURN_HANDOVERS: usize = 2;
+const ITERATION_CPU_TIME: Duration = Duration::from_millis(8);
+/// An iteration may continue on so many new threads. Each of them measures its time anew.
+const ITERATION_HANDOVERS: usize = 2;
 /// How often the loop measures its use of the CPU.
 const PERIOD: Duration = Duration::from_millis(25);
 /// Above this share of a CPU, the loop is busy.
@@ -46,18 +47,18 @@ const QUIET: f32 = 0.7;
 const GROUPS: usize = 8;
 
 thread_local! {
-    /// `None` until the present turn polls a guest.
-    static TURN: Cell<Option<Turn>> = const { Cell::new(None) };
+    /// `None` until the present iteration polls a guest.
+    static ITERATION: Cell<Option<Iteration>> = const { Cell::new(None) };
     /// When the present period began, and the thread's CPU time then.
     static PERIOD_BEGUN: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Turn {
+struct Iteration {
     begun: Instant,
     /// The value of [`guest::polls`] then.
     polls: usize,
-    /// Set once the turn has taken [`TURN_REAL_TIME`].
+    /// Set once the iteration has taken [`ITERATION_REAL_TIME`].
     end: Option<ThreadTime>,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct Load {
     tickets: AtomicUsize,
     /// The guests with a lower ticket stay on the pool.
     groups_away: AtomicUsize,
-    /// How often the present turn has changed its thread.
+    /// How often the present iteration has changed its thread.
     handovers: AtomicUsize,
     /// Each [`Self::close`] holds a clone.
     closers: Arc<()>,
@@ -91,7 +92,7 @@ impl Load {
 
     /// Discards the measurements of this thread, because the loop continues on another one.
     pub(super) fn leave_thread(&self) {
-        TURN.set(None);
+        ITERATION.set(None);
         PERIOD_BEGUN.set(None);
         self.handovers.fetch_add(1, Relaxed);
     }
@@ -104,20 +105,21 @@ impl Load {
     /// Whether the loop, on whose thread this runs, may poll a guest now.
     pub(super) fn admits(&self, ticket: usize) -> bool {
         let (now, polls) = (Instant::now(), guest::polls());
-        let mut turn = TURN.get().unwrap_or(Turn { begun: now, polls, end: None });
-        if now >= turn.begun + TURN_REAL_TIME {
-            turn.end.get_or_insert_with(|| ThreadTime::after(TURN_CPU_TIME));
+        let mut iteration = ITERATION.get().unwrap_or(Iteration { begun: now, polls, end: None });
+        if now >= iteration.begun + ITERATION_REAL_TIME {
+            iteration.end.get_or_insert_with(|| ThreadTime::after(ITERATION_CPU_TIME));
         }
-        TURN.set(Some(turn));
-        let is_over = TURN_POLLS.reached_if(polls.wrapping_sub(turn.polls) >= TURN_POLLS.get())
-            || self.handovers.load(Relaxed) > TURN_HANDOVERS
-            || turn.end.is_some_and(ThreadTime::is_over);
+        ITERATION.set(Some(iteration));
+        let is_over = ITERATION_POLLS
+            .reached_if(polls.wrapping_sub(iteration.polls) >= ITERATION_POLLS.get())
+            || self.handovers.load(Relaxed) > ITERATION_HANDOVERS
+            || iteration.end.is_some_and(ThreadTime::is_over);
         !is_over && self.has_room_for(ticket)
     }
 
     /// Runs on the loop's thread whenever no task is ready.
-    pub(super) fn end_turn(&self) {
-        TURN.set(None);
+    pub(super) fn end_iteration(&self) {
+        ITERATION.set(None);
         self.handovers.store(0, Relaxed);
         if !self.has_other_cpus {
             return;

@@ -124,17 +124,17 @@ fn the_loop_goes_on_beside_a_guest_that_waits_for_a_long_lock() {
 }
 
 #[test]
-fn a_crowd_of_busy_guests_delays_raft_by_one_turn() {
+fn a_crowd_of_busy_guests_delays_raft_by_one_iteration() {
     let spin = || {
         let end = ThreadTime::after(Duration::from_millis(1));
         while !end.is_over() {}
     };
-    assert!((1..=12).contains(&served_in_a_turn(spin)));
-    assert!((1..=3).contains(&served_in_a_turn(|| blocking(|| ()))));
+    assert!((1..=12).contains(&served_in_an_iteration(spin)));
+    assert!((1..=3).contains(&served_in_an_iteration(|| blocking(|| ()))));
 }
 
 /// How many of a crowd of guests do their work on the loop.
-fn served_in_a_turn(work: fn()) -> usize {
+fn served_in_an_iteration(work: fn()) -> usize {
     const GUESTS: usize = 500;
     let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
     with_loop(async |event_loop| {

@@ -6,11 +6,11 @@
 //! the same task, it would block the event loop, and with it Raft and all other clients.
 //!
 //! # Flow
-//! 1. A request begins as short [`WorkBudget`], on the thread of its connection.
-//! 2. At each checkpoint of the [`budget`], the work reads the clock and jemalloc's counters for
+//! 1. A request begins as short [`WorkQuota`], on the thread of its connection.
+//! 2. At each checkpoint of the [`quota`], the work reads the clock and jemalloc's counters for
 //!    the thread (`meter`). After a few milliseconds or megabytes it fails, and
-//!    [`WorkBudget::must_wait`] says so. Nothing has been applied.
-//! 3. [`WorkBudget::wait`] waits for memory and for a thread of the node's [`WorkPool`].
+//!    [`WorkQuota::must_wait`] says so. Nothing has been applied.
+//! 3. [`WorkQuota::wait`] waits for memory and for a thread of the node's [`WorkPool`].
 //!    Under `overload`, it also waits until it can probably finish.
 //! 4. The request begins again as long work. It keeps its thread, while another one takes over the
 //!    runtime's tasks. It runs in time `slices`, and its permit grows with what it allocates.
@@ -22,6 +22,9 @@
 //! another node, that node is the *caller*. It needs memory for the reply too, so it *offers* a
 //! size, which the reply must not exceed.
 //!
+//! A transaction or script whose copies exceed 3/4 of `answer_bytes`, and that finds no free
+//! memory, waits and runs again until its deadline.
+//!
 //! # Invariants
 //! - Short work waits for nothing. A request that waits for memory holds none, and no thread.
 //! - A request has a permit for all that it keeps while it waits, beyond [`FEW_BYTES`].
@@ -29,12 +32,12 @@
 //!   Otherwise a transaction waits and begins again. None uses more than `request_bytes`.
 //! - Long work ends at its deadline, and soon after its client has gone.
 
-pub mod budget;
 mod meter;
 mod offload;
 mod overload;
 mod pool;
 mod presence;
+pub mod quota;
 mod restart;
 mod slices;
 #[cfg(test)]
@@ -96,7 +99,7 @@ const CALLER_PATIENCE_MS: std::ops::Range<u64> = 100..400;
 /// The time and the memory that one request has used and may use. The default has no pool, so it
 /// cannot become long work, and takes no permit.
 #[derive(Default)]
-pub struct WorkBudget {
+pub struct WorkQuota {
     pool: Option<Arc<WorkPool>>,
     /// The steps of this attempt. Only short work has a limit on them.
     steps: usize,
@@ -148,7 +151,7 @@ struct Long {
     lacked: Option<usize>,
 }
 
-impl WorkBudget {
+impl WorkQuota {
     /// Short work of a node.
     pub fn new(pool: &Arc<WorkPool>) -> Self {
         Self { pool: Some(Arc::clone(pool)), ..Self::default() }
@@ -208,15 +211,15 @@ impl WorkBudget {
         }
     }
 
-    /// Runs a part of the request within its [`budget`].
+    /// Runs a part of the request within its [`quota`].
     ///
     /// # Errors
     /// If a checkpoint has failed, even if `run` has ignored that.
     pub fn run<T>(&mut self, run: impl FnOnce() -> T) -> Result<T> {
         self.enter(|| {
-            budget::step(0)?;
+            quota::step(0)?;
             let done = run();
-            budget::keep().map(|()| done)
+            quota::keep().map(|()| done)
         })
     }
 
@@ -224,7 +227,7 @@ impl WorkBudget {
     pub(crate) fn enter<T>(&mut self, run: impl FnOnce() -> T) -> T {
         self.in_slice(|work| {
             (work.origin, work.begun, work.short_deadline) = (Some(meter::allocated()), None, None);
-            let done = budget::lend(work, run);
+            let done = quota::lend(work, run);
             (work.retained, work.origin) = (work.net_bytes(), None);
             done
         })
@@ -549,7 +552,7 @@ impl WorkBudget {
 
 /// Replies of other shards. The caller says for how many bytes it has memory. If the reply is
 /// larger, the other node applies nothing and names the size, and the caller asks again.
-impl WorkBudget {
+impl WorkQuota {
     /// The bytes of a reply for which this request has memory. Takes a permit for a small reply
     /// first, if the budget has plenty.
     pub fn offer(&mut self) -> u64 {

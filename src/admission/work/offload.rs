@@ -1,4 +1,4 @@
-//! Keeps work that needs no budget from blocking the threads that serve connections.
+//! Keeps work that needs no quota from blocking the threads that serve connections.
 //!
 //! Parsing, encoding and copying take time in proportion to data that the node has admitted. Such
 //! work cannot fail or begin again, but a large piece of it still takes many milliseconds.

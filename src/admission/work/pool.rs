@@ -23,7 +23,7 @@ const THREADS: usize = 128;
 /// The most of one role, so that other roles always find a thread.
 pub(super) const THREADS_OF_ROLE: usize = THREADS / 2;
 
-/// The resources for the [`WorkBudget`](super::WorkBudget) of a node.
+/// The resources for the [`WorkQuota`](super::WorkQuota) of a node.
 #[derive(Debug)]
 pub struct WorkPool {
     threads: Arc<Semaphore>,

@@ -1,10 +1,10 @@
-//! The loop of a request that outgrows its budget: run, wait, run again.
+//! The loop of a request that outgrows its quota: run, wait, run again.
 
-/// Runs a request until it fits its budget: `run_with_restarts!(work, attempt, wait)`.
+/// Runs a request until it fits its quota: `run_with_restarts!(work, attempt, wait)`.
 ///
 /// `attempt` runs the request within `work`, and is a `Result<T>`. If the work
-/// [must wait](super::WorkBudget::must_wait) afterwards, the attempt had no effect, and its result
-/// is dropped. `wait` then calls [`WorkBudget::wait`](super::WorkBudget::wait), and is a
+/// [must wait](super::WorkQuota::must_wait) afterwards, the attempt had no effect, and its result
+/// is dropped. `wait` then calls [`WorkQuota::wait`](super::WorkQuota::wait), and is a
 /// `Result<()>`. The value is the result of the last attempt, or the error of `wait`.
 ///
 /// A group of reads does not restart: it keeps its results, and resumes at the first deferred read.

@@ -17,33 +17,33 @@ fn pool() -> Arc<WorkPool> {
     WorkPool::new(ResponseBudget::with_reserve(8 * MIB), 32 * MIB)
 }
 
-async fn long(pool: &Arc<WorkPool>, client: Option<Presence>, ctx: Ctx) -> WorkBudget {
-    let mut work = WorkBudget::new(pool);
+async fn long(pool: &Arc<WorkPool>, client: Option<Presence>, ctx: Ctx) -> WorkQuota {
+    let mut work = WorkQuota::new(pool);
     work.wait(client, None, ctx).await.unwrap();
     work
 }
 
 /// Allocates without counting or reserving anything, and passes a checkpoint after each MiB.
 fn allocate(mib: usize) -> Vec<Vec<u8>> {
-    (0..mib).map_while(|_| budget::step(0).ok().map(|()| black_box(vec![0; MIB]))).collect()
+    (0..mib).map_while(|_| quota::step(0).ok().map(|()| black_box(vec![0; MIB]))).collect()
 }
 
 fn endless() {
-    while budget::check().is_ok() {}
+    while quota::check().is_ok() {}
 }
 
 #[tokio::test]
 async fn short_work_ends_after_many_steps_or_much_time_or_much_memory() {
     let pool = pool();
     let ways: [fn(); 4] = [
-        || drop(budget::step(SHORT_STEPS.get() + 1)),
+        || drop(quota::step(SHORT_STEPS.get() + 1)),
         endless,
-        || drop(budget::reserve(SHORT_BYTES.get() + 1)),
+        || drop(quota::reserve(SHORT_BYTES.get() + 1)),
         || assert!(allocate(1000).len() <= 1 + SHORT_BYTES.get() / MIB),
     ];
     for way in ways {
-        let mut work = WorkBudget::new(&pool);
-        work.run(|| budget::step(SHORT_STEPS.get())).unwrap().unwrap();
+        let mut work = WorkQuota::new(&pool);
+        work.run(|| quota::step(SHORT_STEPS.get())).unwrap().unwrap();
         work.forget_attempt();
         assert!(work.run(way).is_err() && work.must_wait());
         work.wait(None, None, CTX).await.unwrap();
@@ -53,13 +53,13 @@ async fn short_work_ends_after_many_steps_or_much_time_or_much_memory() {
 
 #[tokio::test]
 async fn a_request_restarts_as_long_work_unless_its_wait_fails() {
-    let mut work = WorkBudget::new(&pool());
+    let mut work = WorkQuota::new(&pool());
     let request = || allocate(8).len();
     assert_eq!(
         run_with_restarts!(work, work.run(request), Err::<(), _>(Error::Shutdown)),
         Err(Error::Shutdown)
     );
-    let mut work = WorkBudget::new(&pool());
+    let mut work = WorkQuota::new(&pool());
     let result = run_with_restarts!(work, work.run(request), work.wait(None, None, CTX).await);
     assert!(result == Ok(8) && work.is_long());
 }
@@ -79,7 +79,7 @@ async fn a_vector_does_not_double_beyond_the_limit() {
         most = most.max(meter::allocated() - before);
         Ok::<_, Error>([0_u8; 3 * 1024])
     });
-    let refused = work.run(|| drop(budget::collect(items))).unwrap_err();
+    let refused = work.run(|| drop(quota::collect(items))).unwrap_err();
     assert!(refused.to_string().contains("more than 32 MiB"), "{refused}");
     assert_eq!(most as usize / MIB, 24, "the next capacity has 48 MiB");
 }
@@ -92,7 +92,7 @@ async fn one_request_at_a_time_is_large_and_small_ones_pass_those_that_wait() {
     assert!(second.run(|| assert!(allocate(20).len() < 6)).is_err() && second.must_wait());
     let mut waits = Box::pin(second.wait(None, None, CTX));
     assert!(futures::poll!(waits.as_mut()).is_pending());
-    assert!(WorkBudget::new(&pool).run(|| allocate(1)).is_ok());
+    assert!(WorkQuota::new(&pool).run(|| allocate(1)).is_ok());
     let permit = first.take_permit();
     assert!(futures::poll!(waits.as_mut()).is_pending(), "the reply is not sent");
     drop(permit);
@@ -104,30 +104,30 @@ async fn one_request_at_a_time_is_large_and_small_ones_pass_those_that_wait() {
 async fn a_request_that_gets_no_memory_is_not_blamed() {
     let pool = pool();
     let mut first = long(&pool, None, CTX).await;
-    first.run(|| budget::reserve(20 * MIB)).unwrap().unwrap();
-    let mut second = WorkBudget::new(&pool);
-    assert!(second.run(|| budget::reserve(20 * MIB)).is_err());
+    first.run(|| quota::reserve(20 * MIB)).unwrap().unwrap();
+    let mut second = WorkQuota::new(&pool);
+    assert!(second.run(|| quota::reserve(20 * MIB)).is_err());
     assert_eq!(second.wait(None, None, CTX).await, Err(busy()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_caller_gets_memory_before_a_large_reply_is_sent() {
     let (near, far) = (pool(), pool());
-    let mut caller = WorkBudget::new(&near);
+    let mut caller = WorkQuota::new(&near);
     let ask = |offered| {
-        let mut callee = WorkBudget::for_caller(&far, offered);
-        drop(callee.run(|| budget::check_reply(|| 20 * MIB)));
+        let mut callee = WorkQuota::for_caller(&far, offered);
+        drop(callee.run(|| quota::check_reply(|| 20 * MIB)));
         callee.caller_needs()
     };
     let offered = caller.offer();
     caller.expect_reply(ask(offered).unwrap(), offered).unwrap();
     assert_eq!((ask(caller.offer()), ask(0)), (None, None));
-    let mut other = WorkBudget::new(&near);
+    let mut other = WorkQuota::new(&near);
     let offered = other.offer();
     assert!(other.expect_reply(ask(offered).unwrap(), offered).is_err() && other.must_wait());
     // The first caller holds the memory that this node would need to answer in the other direction.
-    let mut callee = WorkBudget::for_caller(&near, 20 * MIB as u64);
-    assert!(callee.run(|| budget::reserve(20 * MIB)).is_err());
+    let mut callee = WorkQuota::for_caller(&near, 20 * MIB as u64);
+    assert!(callee.run(|| quota::reserve(20 * MIB)).is_err());
     assert!(callee.wait(None, None, CTX).await.is_err() && callee.caller_needs().is_some());
 }
 
@@ -143,7 +143,7 @@ async fn other_tasks_go_on_and_long_requests_take_turns() {
         tokio::spawn(async move {
             long(&pool, None, ctx).await.run(|| {
                 is_over.fetch_or(is_last, Relaxed);
-                while !is_over.load(Relaxed) && budget::check().is_ok() {}
+                while !is_over.load(Relaxed) && quota::check().is_ok() {}
             })
         })
     });
@@ -167,11 +167,11 @@ async fn a_request_ends_at_its_deadline_or_without_its_client() {
 }
 
 #[test]
-fn a_sort_ends_with_the_budget() {
+fn a_sort_ends_with_the_quota() {
     let mut items: Vec<u32> = (0..100_000).map(|n: u32| n.wrapping_mul(0x9e37_79b9)).collect();
-    let mut work = WorkBudget::default();
-    assert!(work.run(|| budget::sort_by(&mut items, |_| 0, u32::cmp)).is_err());
+    let mut work = WorkQuota::default();
+    assert!(work.run(|| quota::sort_by(&mut items, |_| 0, u32::cmp)).is_err());
     assert!(work.must_wait() && !items.is_sorted());
-    budget::sort_by(&mut items, |_| 0, u32::cmp).unwrap();
+    quota::sort_by(&mut items, |_| 0, u32::cmp).unwrap();
     assert!(items.is_sorted());
 }

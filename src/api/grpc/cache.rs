@@ -10,7 +10,7 @@ use super::{
     large_values,
 };
 use crate::{
-    admission::{Connection, WorkBudget},
+    admission::{Connection, WorkQuota},
     error::Result,
     proto::v1 as pb,
     service::{
@@ -119,7 +119,7 @@ impl Api {
         let group = RequestBatch::new(request);
         let large_bytes = if ctx.takes_large_values { LARGEST_ELEMENT_BYTES } else { 0 };
         let mut value_bytes = MAX_TXN_ANSWER_BYTES + large_bytes;
-        let (overflow, work) = (Overflow::Refuse, &mut WorkBudget::new(&self.admission.work));
+        let (overflow, work) = (Overflow::Refuse, &mut WorkQuota::new(&self.admission.work));
         let done = self.frontend.execute_in_turn(group, &mut value_bytes, overflow, work, ctx);
         let done = done.await?;
         let header = self.header(done.revision, done.clock);

@@ -13,7 +13,7 @@ use crate::{
     admission::{Admission, Connection, StreamPlace},
     error::{Error, Result},
     observe::{Limit, Metrics, SlowRequest},
-    proto::v1 as pb,
+    proto::{RESTORED_METADATA_HEADER, v1 as pb},
     service::{Access, ClusterView, Ctx, DeclaredKeyspace, Frontend, Guard, streams::ShardStreams},
     time::UnixMillis,
 };
@@ -114,6 +114,16 @@ impl Api {
             ))
         })
     }
+}
+
+/// The number in [`RESTORED_METADATA_HEADER`]; 0 without that header.
+pub(super) fn restored_metadata(metadata: &MetadataMap) -> Result<u32> {
+    let Some(value) = metadata.get(RESTORED_METADATA_HEADER) else { return Ok(0) };
+    value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
+        Error::Invalid(format!(
+            "the header {RESTORED_METADATA_HEADER} is not a number of bytes; leave it out"
+        ))
+    })
 }
 
 /// How long a request may take, by its client's deadline.

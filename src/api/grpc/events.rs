@@ -15,7 +15,7 @@ use crate::{
     error::{Error, Result},
     history::Event,
     proto::v1 as pb,
-    service::events::{Batch, EventQuery, MergedEvents},
+    service::events::{Chunk, EventQuery, MergedEvents},
     time::UnixMillis,
 };
 
@@ -43,7 +43,7 @@ impl Answers for Events {
     type Answer = pb::EventsResponse;
 
     async fn next(&mut self) -> Result<Option<pb::EventsResponse>> {
-        Ok(self.merged.next().await.map(|batch| response(&self.api, batch)))
+        Ok(self.merged.next().await.map(|chunk| response(&self.api, chunk)))
     }
 }
 
@@ -76,11 +76,11 @@ fn event(event: Event) -> pb::Event {
     }
 }
 
-fn response(api: &Api, batch: Batch) -> pb::EventsResponse {
-    let unanswered = batch.unanswered.into_iter();
+fn response(api: &Api, chunk: Chunk) -> pb::EventsResponse {
+    let unanswered = chunk.unanswered.into_iter();
     pb::EventsResponse {
         header: api.current_header(),
-        events: batch.events.into_iter().map(event).collect(),
+        events: chunk.events.into_iter().map(event).collect(),
         unanswered: unanswered
             .map(|(node, message)| pb::UnansweredMember { node, message })
             .collect(),

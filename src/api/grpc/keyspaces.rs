@@ -25,8 +25,9 @@ use crate::{
     state::{
         LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
         MAX_HASH_FIELDS, MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_KEYSPACES,
-        MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_TTL_MS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
-        MAX_WATCHED_RANGES, Operation, Policy, SESSION_IDLE_MS, database_id,
+        MAX_SESSION_IDLE_MS, MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_TTL_MS, MAX_TXN_ANSWER_BYTES,
+        MAX_TXN_OPERATIONS, MAX_WATCHED_RANGES, MIN_SESSION_IDLE_MS, Operation, Policy,
+        database_id,
     },
 };
 
@@ -174,8 +175,8 @@ fn fixed(limits: &Limits, info: &LimitsInfo) -> Vec<pb::Limit> {
         ("sessions", MAX_SESSIONS as u64),
         ("session_outcomes", MAX_SESSION_OUTCOMES as u64),
         ("sessions_bytes", info.session_bytes_limit),
-        ("session_idle_least_ms", SESSION_IDLE_MS.0),
-        ("session_idle_ms", SESSION_IDLE_MS.2),
+        ("session_idle_least_ms", MIN_SESSION_IDLE_MS),
+        ("session_idle_ms", MAX_SESSION_IDLE_MS),
         ("request_bytes", most_request_bytes(info.value_limit) as u64),
         ("request_parts", MAX_PARTS as u64),
         ("in_flight_requests", limits.in_flight_requests as u64),

@@ -11,8 +11,10 @@ use crate::{
     admission::Connection,
     error::{Error, Result},
     proto::v1::{self as pb, keep_fill_request::Action},
-    service::{Ctx, Fill, GetResult, KeyspaceName, LockWait, Locked, Read},
-    state::{Applied, validate_key},
+    service::{
+        Consistency, Ctx, Fill, GetResult, KeyspaceName, LockWait, Locked, Read, queries::GetLease,
+    },
+    state::{Applied, LeaseKind, validate_key},
 };
 
 /// The default duration of a fill lease.
@@ -111,6 +113,28 @@ impl Api {
         let Applied { revision, clock, .. } =
             self.frontend.unlock(keyspace.try_into()?, session, name, token, ctx).await?;
         Ok(pb::UnlockResponse { header: self.header(revision, clock) })
+    }
+
+    pub(super) async fn get_holder(
+        self: Arc<Self>,
+        request: pb::GetHolderRequest,
+        ctx: Ctx,
+    ) -> Result<pb::GetHolderResponse> {
+        validate_key(&request.name)?;
+        let keyspace = KeyspaceName::try_from(request.keyspace)?;
+        let query =
+            |keyspace| GetLease { keyspace, kind: LeaseKind::Lock, name: request.name.clone() };
+        let (_, answer) =
+            self.frontend.read_typed(&keyspace, query, Consistency::Linearizable, ctx).await?;
+        let (holder, now) = (answer.found.0, self.frontend.ttl_clock(answer.clock));
+        let (role, address) = holder.and_then(|held| self.guard.claimant(held.token)).unzip();
+        Ok(pb::GetHolderResponse {
+            header: self.header(answer.revision, answer.clock),
+            token: holder.map_or(0, |held| held.token),
+            expires_ms: convert::ttl_ms(holder.map(|held| held.deadline), now).unwrap_or_default(),
+            role: role.unwrap_or_default(),
+            address: address.map(|address| address.to_string()).unwrap_or_default(),
+        })
     }
 
     /// Runs a call that may wait long. Fails with `Shutdown` when the server stops, so that the

@@ -122,6 +122,7 @@ methods! {
         Lock: Clients, Request, Other, waiting(Api::lock);
         KeepAlive: Clients, Request, Other, unary(Api::keep_alive);
         Unlock: Clients, Request, Other, unary(Api::unlock);
+        GetHolder: Admins, Request, Other, unary(Api::get_holder);
     }
     Keyspaces {
         ListKeyspaces: Clients, Request, Other, unary(Api::list_keyspaces);

@@ -60,7 +60,11 @@ impl StreamPermits {
 impl Caller {
     /// The context of a request with these headers.
     pub(super) fn ctx(&self, metadata: &MetadataMap) -> Result<Ctx> {
-        Ok(self.ctx_within(context::timeout(metadata)?))
+        // Only an administrator may exceed a max memory, as only one may raise it.
+        let restored_metadata = Some(context::restored_metadata(metadata)?)
+            .filter(|bytes| *bytes > 0 && self.api.access.is_admin(self.login.role))
+            .unwrap_or(0);
+        Ok(Ctx { restored_metadata, ..self.ctx_within(context::timeout(metadata)?) })
     }
 
     /// The context of a request that may take this long.

@@ -15,7 +15,7 @@ use prost::{
 
 use super::requests::PREFIX_BYTES;
 use crate::{
-    admission::{ClientsTurn, ResponsePermit},
+    admission::{ClientWait, ResponsePermit},
     proto::v1::{self as pb, batch_result, pipeline_response},
 };
 
@@ -47,7 +47,7 @@ pub(super) struct MessageFrames {
     rest: VecDeque<Bytes>,
     /// The permits for the message's memory, and the guard by which the node detects a client that
     /// does not read. The last frame holds them until it is written to the socket.
-    held: Option<(Vec<ResponsePermit>, ClientsTurn)>,
+    held: Option<(Vec<ResponsePermit>, ClientWait)>,
 }
 
 impl MessageFrames {
@@ -56,7 +56,7 @@ impl MessageFrames {
         before: BytesMut,
         mut message: impl Message + 'static,
         permits: Vec<ResponsePermit>,
-        turn: ClientsTurn,
+        client_wait: ClientWait,
     ) -> Box<Self> {
         let (mut out, length) = (Encoder { done: Vec::new(), tail: before }, message.encoded_len());
         put_prefix(&mut out.tail, length);
@@ -65,7 +65,7 @@ impl MessageFrames {
             put_fields(&mut out.tail, &message);
         }
         out.end_piece();
-        Box::new(Self { rest: out.done.into(), held: Some((permits, turn)) })
+        Box::new(Self { rest: out.done.into(), held: Some((permits, client_wait)) })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -225,8 +225,8 @@ mod tests {
         value: &Bytes,
         copies: usize,
     ) {
-        let (before, turn) = (BytesMut::from("before"), Connection::alone().wait());
-        let mut pieces = MessageFrames::new(before, message.clone(), Vec::new(), turn);
+        let (before, client_wait) = (BytesMut::from("before"), Connection::alone().wait());
+        let mut pieces = MessageFrames::new(before, message.clone(), Vec::new(), client_wait);
         let frames = std::iter::from_fn(|| (!pieces.is_empty()).then(|| pieces.next_frame()));
         let frames: Vec<Bytes> = frames.collect();
         let shared = frames.iter().filter(|frame| frame.as_ptr() == value.as_ptr()).count();

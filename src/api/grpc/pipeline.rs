@@ -316,13 +316,10 @@ impl State {
             self.received_bytes -= load.bytes + ahead::OPERATION_BYTES;
             self.accepted.operations += load.operations;
             self.accepted.bytes += load.bytes;
-            if planted::has(Bug::OvertakingReads)
-                && matches!(operation, Operation::Request(Request::Read(_)))
-            {
-                self.queue.push_front((ticket, operation));
-                continue;
-            }
             self.queue.push_back((ticket, operation));
+            if planted::has(Bug::OvertakingReads) {
+                plant_overtaking_read(&mut self.queue);
+            }
         }
         if self.ahead_permit.take().is_some() {
             self.received.shrink_to(1);
@@ -505,5 +502,12 @@ impl State {
 impl Drop for State {
     fn drop(&mut self) {
         self.api.count(Method::Pipeline, self.ended.unwrap_or(Code::Cancelled), self.begun);
+    }
+}
+
+/// [`Bug::OvertakingReads`]: moves the newest operation to the front of the queue if it is a read.
+fn plant_overtaking_read(queue: &mut VecDeque<(Ticket, Operation)>) {
+    if matches!(queue.back(), Some((_, Operation::Request(Request::Read(_))))) {
+        queue.rotate_right(1);
     }
 }

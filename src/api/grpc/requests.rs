@@ -19,7 +19,7 @@ use tonic::metadata::MetadataMap;
 
 use super::{MAX_REQUEST_BYTES, errors, large_values::most_request_bytes, paced::Caller};
 use crate::{
-    admission::{Admission, ClientsTurn, Loan, REQUEST_PATIENCE, RequestBudget, RequestMemory},
+    admission::{Admission, ClientWait, Loan, REQUEST_PATIENCE, RequestBudget, RequestMemory},
     error::{Error, Result},
     net::RequestBody,
 };
@@ -53,7 +53,7 @@ pub(super) struct Requests {
     memory_wait_left: Duration,
     /// Set while the node waits for the client's data: since when, and the guard by which the node
     /// detects a stalled client.
-    turn: Option<(Instant, ClientsTurn)>,
+    client_wait: Option<(Instant, ClientWait)>,
 }
 
 impl Requests {
@@ -69,7 +69,7 @@ impl Requests {
             has_large_value: false,
             loan: None,
             memory_wait_left,
-            turn: None,
+            client_wait: None,
         }
     }
 
@@ -87,14 +87,14 @@ impl Requests {
             return Err(errors::unreadable("more data follow the message"));
         }
         *timeout -= *timeout / 2 - self.memory_wait_left;
-        self.turn = None;
+        self.client_wait = None;
         Ok(received)
     }
 
     /// The next message of a stream; `None` at its end.
     pub(super) async fn next(&mut self, caller: &Caller) -> Result<Option<Received>> {
         let received = self.read(caller).await;
-        (self.turn, self.loan, self.memory_wait_left) = (None, None, REQUEST_PATIENCE);
+        (self.client_wait, self.loan, self.memory_wait_left) = (None, None, REQUEST_PATIENCE);
         received
     }
 
@@ -138,7 +138,7 @@ impl Requests {
             pending.runs();
         }
         if is_compressed {
-            self.turn = None;
+            self.client_wait = None;
             message = Box::pin(self.gunzip(caller, &message, &mut memory)).await?;
         }
         Ok(Some(Received { message, memory }))
@@ -155,7 +155,7 @@ impl Requests {
         if caller.api.admission.counts_request(bytes, connection)
             && !budget.try_reserve_any(memory, bytes, connection)
         {
-            self.turn = None;
+            self.client_wait = None;
             // The connection counts as a holder of memory already: the budget grants the memory
             // even to a stream that is not polled, because its responses are unread.
             let _held = connection.hold_request();
@@ -196,7 +196,7 @@ impl Requests {
                 None if are_due => {
                     let now = Instant::now();
                     let (since, _) = self
-                        .turn
+                        .client_wait
                         .get_or_insert_with(|| (now, caller.connection.wait_for_request()));
                     let from = if self.is_stream || self.has_large_value { now } else { *since };
                     let deadline = from + ARRIVAL_TIMEOUT;
@@ -207,7 +207,7 @@ impl Requests {
             let Some(data) = data.map_err(|error| self.broken(&error))? else { return Ok(false) };
             self.data = data;
             // For a message on loan, any progress restarts the timeout.
-            self.turn.take_if(|_| self.loan.is_some());
+            self.client_wait.take_if(|_| self.loan.is_some());
         }
         Ok(true)
     }

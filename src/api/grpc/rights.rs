@@ -42,7 +42,7 @@ impl Caller {
     /// `PermissionDenied`, or `ResourceExhausted` if the connection is beyond the port's limit.
     pub(super) fn authorize(&self, method: Method) -> Result<()> {
         if method.needs_admitted_connection() && !self.is_node() && !self.connection.is_admitted() {
-            return Err(self.turn_away());
+            return Err(self.refuse_connection());
         }
         let (access, role) = (&self.api.access, self.login.role);
         if !method.needs_admin() || access.is_admin(role) {
@@ -58,8 +58,8 @@ impl Caller {
     }
 
     /// Ends a connection beyond the port's limit, and returns the error for its call.
-    fn turn_away(&self) -> Error {
-        self.connection.turn_away();
+    fn refuse_connection(&self) -> Error {
+        self.connection.refuse();
         self.api.metrics.refused_at(Limit::Connections);
         Error::ResourceExhausted(
             "this node is at its limit of connections; nothing was applied; try again later, or \

@@ -62,12 +62,12 @@ where
             let length = answer.encoded_len();
             // A large response waits for the response budget, which bounds the unread responses.
             let reply = if let Some(permit) = caller.reserve(length).await {
-                let turn = caller.connection.wait();
+                let client_wait = caller.connection.wait();
                 Reply::MessageFrames(MessageFrames::new(
                     BytesMut::new(),
                     answer,
                     vec![permit],
-                    turn,
+                    client_wait,
                 ))
             } else {
                 let mut data = BytesMut::new();

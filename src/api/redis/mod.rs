@@ -46,5 +46,5 @@ mod values;
 
 pub use documentation::{documentation, waiting_commands};
 pub(crate) use protocol::databases::{database_of_keyspace, keyspace_of_database};
-pub(crate) use scripting::stored_libraries::libraries_in;
+pub(crate) use scripting::stored_libraries::{libraries_in, merge_libraries};
 pub use server::{Deps, Listeners, serve};

@@ -175,7 +175,7 @@ async fn run_checks(client: &Client, options: &Options, args: &CheckArgs) -> Vec
     let data = match shards.first() {
         Some(first) if findings.iter().all(|finding| finding.holds) => {
             let client = if several { client.on_shard(first) } else { client.clone() };
-            data(&client, options, &named_members(&shards)).await
+            data(&client, options, &named_members(&shards, &all)).await
         }
         _ => Err("skipped because another check failed".into()),
     };
@@ -218,12 +218,19 @@ async fn members(client: &Client, several: bool) -> Result<Vec<Shard>, ClientErr
     Ok(vec![Shard { answers: true, members: client.members().await?.members, ..Shard::default() }])
 }
 
-/// The members of all shards, each with its name for messages.
-fn named_members(shards: &[Shard]) -> Vec<(String, &Member)> {
+/// For the members of all shards, the name for messages and the address at which each has answered.
+/// Its advertised address may be unreachable from here.
+fn named_members<'a>(shards: &'a [Shard], answers: &'a [EndpointStatus]) -> Vec<(String, &'a str)> {
     let all = shards.iter().flat_map(|shard| shard.members.iter().map(|one| (shard.number, one)));
-    all.map(|(shard, member)| match shards.len() {
-        1 => (member.node.name.clone(), member),
-        _ => (format!("{} of shard {shard}", member.node.name), member),
+    all.map(|(shard, member)| {
+        let is_own =
+            |one: &&EndpointStatus| one.result.is_ok() && one.node.as_ref() == Some(&member.node);
+        let address =
+            answers.iter().find(is_own).map_or(&*member.client_address, |one| &one.endpoint);
+        match shards.len() {
+            1 => (member.node.name.clone(), address),
+            _ => (format!("{} of shard {shard}", member.node.name), address),
+        }
     })
     .collect()
 }
@@ -384,7 +391,7 @@ fn voters(members: &[Member], expected: Option<u32>) -> Result<String, String> {
 async fn data(
     client: &Client,
     options: &Options,
-    members: &[(String, &Member)],
+    members: &[(String, &str)],
 ) -> Result<String, String> {
     let key = format!("larder-check/{}", Uuid::new_v4());
     let value = Uuid::new_v4().to_string();
@@ -440,16 +447,16 @@ async fn saved(client: &Client) -> Result<(), String> {
     }
 }
 
-/// Checks that this member returns `value` for the key. No other node is contacted.
+/// Checks that the member at this address returns `value` for the key. No other node is contacted.
 async fn read(
     options: &Options,
     name: &str,
-    member: &Member,
+    address: &str,
     key: &str,
     value: &str,
 ) -> Result<(), String> {
     let ask = async {
-        let endpoint: Endpoint = member.client_address.parse()?;
+        let endpoint: Endpoint = address.parse()?;
         let options = Options { discover: false, ..options.clone() };
         Client::new(vec![endpoint], options)?.get(key.to_owned()).await
     };

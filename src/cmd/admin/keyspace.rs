@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{
     keyspace_move, keyspace_spread,
     keyspace_warnings::{evicts_after_drop, missing_unit, named_zero},
+    limit_descriptions::describe_limit,
 };
 use crate::{
     client::{Client, ClientError, Header, KeyspaceChange, KeyspaceOptions, Limits, Policy},
@@ -529,7 +530,7 @@ async fn get(client: &Client, printer: Printer) -> Result<(), Failure> {
         table.add_row([name.to_owned(), value, what.to_owned()]);
     }
     for (name, value) in &limits.fixed {
-        table.add_row([name.clone(), value.to_string(), "fixed".to_owned()]);
+        table.add_row([name.clone(), value.to_string(), describe_limit(name).to_owned()]);
     }
     printer.bytes(table.to_string().as_bytes())?;
     if !limits.memory.is_empty() {

@@ -2,6 +2,7 @@
 
 use crate::{
     client::{Keyspace, Policy},
+    cmd::transfer::restore_once::RESTORED_KEYSPACE,
     config::ByteSize,
     service::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE},
     state::{DEFAULT_KEYSPACE_NAME, database_id},
@@ -35,7 +36,8 @@ pub(super) fn named_zero(name: &str, policy: Option<Policy>) -> Option<String> {
 /// The warnings for an existing keyspace.
 pub(super) fn of_existing(keyspace: &Keyspace) -> impl Iterator<Item = String> {
     let Keyspace { name, cap_bytes, policy, .. } = keyspace;
-    let is_managed = [FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE].contains(&name.as_str());
+    let is_managed =
+        [FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE, RESTORED_KEYSPACE].contains(&name.as_str());
     let tiny = missing_unit(&format!("the keyspace {name}"), ByteSize(*cap_bytes));
     named_zero(name, *policy).into_iter().chain(tiny.filter(|_| !is_managed))
 }

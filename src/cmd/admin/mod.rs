@@ -8,6 +8,7 @@ pub(super) mod keyspace;
 pub(super) mod keyspace_move;
 pub(super) mod keyspace_spread;
 mod keyspace_warnings;
+mod limit_descriptions;
 pub(super) mod member;
 pub(super) mod recover;
 pub(super) mod session;

@@ -27,10 +27,16 @@ const LIST_BYTES: u64 = 1024;
 
 /// The token of a lock in the Redis protocol, in bytes.
 const TOKEN_BYTES: u64 = 16;
+/// The workload `cache` evicts on purpose. Its keys may take so many times the max memory.
+const CACHE_EXCESS: u64 = 10;
 
 /// The shards on which a run could evict keys of its keyspace or database.
 #[derive(Debug, Default)]
-pub(super) struct Capacity(Vec<Owner>);
+pub(super) struct Capacity {
+    owners: Vec<Owner>,
+    /// The max memory of all shards that evict, also of those without keys. 0 if there is none.
+    max_bytes: u64,
+}
 
 /// A shard, or a Redis server, that owns some hash slots and has keys that a run could evict.
 #[derive(Debug)]
@@ -97,8 +103,9 @@ impl Capacity {
     fn add(&mut self, used: MemoryUse, has_slot: impl Fn(u16) -> bool) {
         let (MemoryUse { keys, bytes, max_bytes }, slots) = (used, (0..SLOTS).map(has_slot));
         let slots: Vec<_> = slots.collect();
+        self.max_bytes += if slots.contains(&true) { max_bytes } else { 0 };
         if keys > 0 && max_bytes > 0 && slots.contains(&true) {
-            self.0.push(Owner { slots, keys, free_bytes: max_bytes.saturating_sub(bytes) });
+            self.owners.push(Owner { slots, keys, free_bytes: max_bytes.saturating_sub(bytes) });
         }
     }
 
@@ -109,6 +116,24 @@ impl Capacity {
             complain(&format!("using {}, because more could evict others", count(keys, "key")));
             options.workload.keys = keys;
         }
+    }
+
+    /// A warning if the run would evict its own keys, beyond what its workload intends.
+    pub(super) fn excess(&self, options: &Options) -> Option<String> {
+        let (Cost { per_key, .. }, workload) = (Cost::of(options), &options.workload);
+        let (needed, max_bytes) = (workload.keys.saturating_mul(per_key), self.max_bytes);
+        let (factor, other) = match workload.kind {
+            WorkloadKind::Cache => (CACHE_EXCESS, "more memory"),
+            _ => (1, "--workload cache"),
+        };
+        let most_bytes = max_bytes.saturating_mul(factor);
+        (1..needed).contains(&most_bytes).then(|| {
+            format!(
+                "the keys of this run take {needed} bytes, and the max memory is {max_bytes}, so \
+                 the run measures evictions and misses; use at most --keys {}, or {other}",
+                most_bytes / per_key
+            )
+        })
     }
 
     /// How many keys a run may have in total, whichever hash slots its random prefix leads to.
@@ -122,7 +147,7 @@ impl Capacity {
             let mean = keys.saturating_sub(4 * keys.isqrt());
             keys.max(mean.saturating_mul(SLOTS.into()) / slots)
         };
-        self.0.iter().map(fitting).min().unwrap_or(u64::MAX)
+        self.owners.iter().map(fitting).min().unwrap_or(u64::MAX)
     }
 
     /// Reserves memory for the keys of a run. `None` if the run has nothing to evict.
@@ -169,7 +194,7 @@ impl Capacity {
         let (workload, cost) = (&options.workload, Cost::of(options));
         // The run's keys in each hash slot. They are counted only if some owner lacks a slot.
         let mut by_slot = vec![0_u64; SLOTS.into()];
-        if self.0.iter().any(|owner| owner.slots.contains(&false)) {
+        if self.owners.iter().any(|owner| owner.slots.contains(&false)) {
             for number in 0..workload.keys {
                 by_slot[usize::from(slot(workload.key(number).as_bytes()))] += 1;
             }
@@ -179,7 +204,7 @@ impl Capacity {
             let keys = workload.keys - elsewhere.map(|(keys, _)| keys).sum::<u64>();
             keys * cost.per_key + cost.fixed
         };
-        self.0.iter().map(|owner| (owner, needed(owner))).collect()
+        self.owners.iter().map(|owner| (owner, needed(owner))).collect()
     }
 }
 

@@ -21,12 +21,13 @@ use super::{
     capacity::Capacity,
     reservation::{Reservation, Store},
     value_limit,
+    warnings::warnings,
 };
 use crate::{
     bench::{
         LarderTarget, Mode, Operation, Options, Other, Pacing, Probe, Progress, Reading,
         RedisTarget, Report, Routed, Search, Servers, Sessions, Target, Workload, WorkloadKind,
-        connect, drive_until, load,
+        connect, drive_until, load_reporting,
     },
     client::{Applied, Client, ClientKeys, Endpoint, Options as ClientOptions},
     cmd::{
@@ -65,7 +66,8 @@ pub async fn run(
     let files = [&args.report, &args.timeline, &args.chart].map(|path| path.as_deref().map(open));
     let [json_file, timeline_file, chart_file] = files.map(Option::transpose);
     let (json_file, timeline_file, chart_file) = (json_file?, timeline_file?, chart_file?);
-    let (report, signal) = match args.protocol() {
+    let mut excess = None;
+    let (mut report, signal) = match args.protocol() {
         ProtocolArg::Grpc => {
             let keyspace = args.keyspace().to_owned();
             let client = client(&endpoints, keys.clone())?.keyspace(&keyspace);
@@ -88,7 +90,11 @@ pub async fn run(
                     capacity.fit(&mut options);
                 }
                 reservation = capacity.reserve(&options, Store::Grpc(client.clone())).await?;
+                excess = capacity.excess(&options);
+            } else if has_keys && let Ok(all) = Capacity::of_keyspace(&client, &keyspace).await {
+                excess = all.excess(&options);
             }
+            excess.iter().for_each(|warning| complain(&format!("warning: {warning}")));
             let deleting = async {
                 if has_keys { delete(&client, &options.workload.prefix).await } else { Ok(()) }
             };
@@ -114,7 +120,9 @@ pub async fn run(
                 }
                 reservation =
                     capacity.reserve(&options, Store::Redis(all.sender(0).await?)).await?;
+                excess = capacity.excess(&options);
             }
+            excess.iter().for_each(|warning| complain(&format!("warning: {warning}")));
             let deleting = delete_by_redis(&connections, &options.workload, all.is_cluster());
             let run = Run::new(args, &connections, &options, Probe::Redis(all.servers.clone()));
             tokio::select! {
@@ -123,6 +131,7 @@ pub async fn run(
             }
         }
     };
+    report.warnings = excess.into_iter().chain(warnings(args, &report)).collect();
     let json = serde_json::to_string(&report).map_err(|error| {
         Error::Invalid(format!("the report cannot be written as JSON: {error}"))
     })?;
@@ -254,9 +263,12 @@ impl<'a, T: Target> Run<'a, T> {
         opening: impl Future<Output = Result<&[T], Failure>>,
     ) -> Result<Option<Report>, Failure> {
         let (empty, workload) = (self.probe.read().await, &self.options.workload);
+        let keys = workload.keys;
+        let on_progress =
+            &mut move |sent: u64| complain(&format!("preloaded {sent} of {keys} keys"));
+        let loading = load_reporting(self.connections, workload, on_progress);
         if workload.reads()
-            && let Some(loaded) =
-                self.stop.run_until_cancelled(load(self.connections, workload)).await
+            && let Some(loaded) = self.stop.run_until_cancelled(loading).await
         {
             loaded?;
         }

@@ -25,11 +25,14 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep},
 };
 
-use super::lock_guard::{GRACE, Guard, Target};
+use super::{
+    lock_guard::{GRACE, Guard, Target},
+    lock_holder,
+};
 use crate::{
     client::{Client, ClientError, Lock, LockOptions},
     cmd::{
-        Failure, duration,
+        Failure, Printer, duration,
         environment::LOCK_TOKEN,
         flags::InKeyspace,
         positive_duration,
@@ -59,7 +62,8 @@ condition of larder txn.
 Examples:
   larder lock backup -- ./backup.sh
   larder lock backup --wait 0s -- ./backup.sh         only if nobody else has the lock
-  larder lock report --ttl 5s -- sh -c 'echo my token is $LARDER_LOCK_TOKEN'")]
+  larder lock report --ttl 5s -- sh -c 'echo my token is $LARDER_LOCK_TOKEN'
+  larder lock backup --holder                         show who has the lock")]
 pub struct LockArgs {
     /// The lock's name, 1 to 4096 bytes.
     pub name: OsString,
@@ -69,6 +73,9 @@ pub struct LockArgs {
     /// How long to wait for the lock.
     #[arg(long, value_name = "TIME", default_value = "1day", value_parser = duration)]
     pub wait: Duration,
+    /// Only show who holds the lock; exit with 3 if nobody does. Needs an administrator's token.
+    #[arg(long, conflicts_with_all = ["command", "ttl", "wait"])]
+    pub holder: bool,
     /// The command and its arguments.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
@@ -78,7 +85,11 @@ pub struct LockArgs {
 }
 
 /// Runs `lock`.
-pub(crate) async fn run(client: &Client, args: LockArgs) -> Result<(), Failure> {
+pub(crate) async fn run(client: &Client, printer: Printer, args: LockArgs) -> Result<(), Failure> {
+    if args.holder {
+        let name = args.name.into_vec().into();
+        return lock_holder::show(&args.keyspace.of(client), printer, name).await;
+    }
     let client = args.keyspace.of(client).exactly_once();
     let done = hold(&client, args).await;
     // Otherwise the session stays open until it expires.

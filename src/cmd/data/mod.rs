@@ -4,6 +4,7 @@ pub(super) mod hotkeys;
 pub(super) mod keys;
 pub(super) mod lock;
 pub(super) mod lock_guard;
+mod lock_holder;
 pub(super) mod scan;
 pub(super) mod txn;
 pub(super) mod txn_file;

@@ -53,7 +53,7 @@ fn send(socket: &OsStr, message: &str) -> io::Result<()> {
 /// Keeps the service manager's status line up to date.
 pub(crate) async fn report(server: &Server) -> Infallible {
     if env::var_os(SOCKET).is_none() {
-        return pending().await;
+        pending::<()>().await;
     }
     let mut reported = String::new();
     loop {

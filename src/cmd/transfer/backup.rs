@@ -1,6 +1,7 @@
 //! `backup`: writes the state of the whole cluster to a file, and shows such files.
 
 use std::{
+    io::ErrorKind,
     path::PathBuf,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -10,8 +11,8 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::{
-    backup_dir, backup_retention, backup_source::Source, backup_target::Target,
-    checkpoint::FileIdentity,
+    backup_dir, backup_list, backup_retention, backup_source::Source, backup_target::Target,
+    checkpoint::FileIdentity, restore_once,
 };
 use crate::{
     backup::{BackupError, BackupSection, Decoder, End, Head, NodeHead},
@@ -22,6 +23,7 @@ use crate::{
         client, options,
         output::{count, table},
         progress::{Progress, Unit, size, size_cell},
+        signals::{Signals, ended_by},
     },
 };
 
@@ -62,6 +64,13 @@ pub struct BackupArgs {
     /// After the backup, remove all but this many of the newest ones from the directory.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub keep: Option<u64>,
+    /// Add the cluster, the revision and the number of keys to the name that the backup gets in a
+    /// directory. The chart's retention in an object store goes by these.
+    #[arg(long, conflicts_with_all = ["show", "keep", "from_dir"])]
+    pub label: bool,
+    /// Make no backup, and exit with 3, until larder restore --once has completed.
+    #[arg(long, conflicts_with_all = ["show", "local", "from_dir"])]
+    pub after_restore: bool,
     /// Leave out a shard that is down, with all its keys. May be repeated.
     #[arg(long, value_name = "N", value_delimiter = ',',
           conflicts_with_all = ["show", "keep", "local", "from_dir", "before_revision"])]
@@ -92,6 +101,10 @@ impl BackupArgs {
         }
     }
 
+    fn keep(&self) -> Option<usize> {
+        self.keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX))
+    }
+
     /// Whether the backup is to cover the whole cluster, with all its shards.
     fn is_whole(&self) -> bool {
         self.from_dir.is_none() && self.scope() == BackupScope::WithoutShards(Vec::new())
@@ -107,10 +120,9 @@ pub(crate) async fn run(
     if let Some(dir) = &args.from_dir {
         backup_dir::check_outside(dir, &args.file)?;
     }
-    let is_whole = args.is_whole();
     // In a directory, a partial backup would be named like a whole one, and --keep could remove a
     // whole one in its favour.
-    if !is_whole && args.file.is_dir() {
+    if !args.is_whole() && args.file.is_dir() {
         return Err(Failure::Usage(format!(
             "{} is a directory, where only backups of the whole cluster get a name; name a file",
             args.file.display()
@@ -127,28 +139,69 @@ pub(crate) async fn run(
             args.file.display()
         )));
     }
+    if args.label && !args.file.is_dir() {
+        return Err(Failure::Usage(format!(
+            "--label names a backup in a directory, and {} is none; create it",
+            args.file.display()
+        )));
+    }
     let client = connect(global, &args).await?;
+    if args.after_restore {
+        restore_once::require(&client).await?;
+    }
+    let written = write(&client, printer, &args).await;
+    // After --keep was lowered, the space may suffice only without the surplus backups.
+    if let (Err(Failure::Io { error, .. }), Some(keep)) = (&written, args.keep())
+        && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+        && let removed @ 1.. = backup_retention::remove_old(printer, &args.file, None, keep)?
+    {
+        printer.note(&format!("removed {} to make room", count(removed as u64, "old backup")));
+        return write(&client, printer, &args).await;
+    }
+    written
+}
+
+/// Writes the backup that a node makes. A signal leaves no unfinished file.
+async fn write(client: &Client, printer: Printer, args: &BackupArgs) -> Result<(), Failure> {
     let mut target = Target::open(&args.file)?;
+    let is_file = matches!(target, Target::File { .. });
+    let received = receive_with_retries(client, printer, args, &mut target);
+    // A write to a pipe may block, and must not delay a signal.
+    let (head, end) = match is_file.then(Signals::ending).transpose()? {
+        None => received.await?,
+        Some(mut signals) => tokio::select! {
+            received = received => received?,
+            signal = signals.next() => return Err(ended_by(signal.as_raw())),
+        },
+    };
+    finish(printer, args, target, &head, end)
+}
+
+async fn receive_with_retries(
+    client: &Client,
+    printer: Printer,
+    args: &BackupArgs,
+    target: &mut Target,
+) -> Result<(Head, End), Failure> {
     let mut attempt = 1;
-    let (head, end) = loop {
-        match receive(&client, printer, args.scope(), &mut target).await {
+    loop {
+        match receive(client, printer, args.scope(), target).await {
             Err(Failure::Client(error))
                 if attempt < ATTEMPTS && error.is_unavailable() && target.restart()? =>
             {
                 attempt += 1;
                 printer.note(&format!("{error}; beginning again"));
             }
-            Err(Failure::Client(error)) if error.code() == Code::Unavailable && is_whole => {
+            Err(Failure::Client(error)) if error.code() == Code::Unavailable && args.is_whole() => {
                 printer.note(
                     "while a quorum is lost, --local backs up one node, and --without-shard the \
                      other shards",
                 );
                 return Err(error.into());
             }
-            done => break done?,
+            done => return done,
         }
-    };
-    finish(printer, &args, target, &head, end)
+    }
 }
 
 /// The client for the nodes that may make the backup.
@@ -187,8 +240,9 @@ fn finish(
         printer.note(&describe(head, end));
         return Ok(());
     };
-    let removed = match args.keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX)) {
-        Some(keep) => backup_retention::remove_old(printer, &args.file, &path, keep)?,
+    let path = if args.label { backup_list::label(&path)? } else { path };
+    let removed = match args.keep() {
+        Some(keep) => backup_retention::remove_old(printer, &args.file, Some(&path), keep)?,
         None => 0,
     };
     if printer.is_json() {

@@ -6,6 +6,7 @@
 
 use std::{
     cmp::Reverse,
+    fmt::Display,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -20,14 +21,15 @@ use crate::{
 /// The most backups of earlier clusters that stay in addition to the newest ones.
 const EARLIER_CLUSTERS: usize = 3;
 
-/// Removes the old backups of a directory, and returns their number. `made` is the new backup.
+/// Removes the old backups of a directory, and returns their number. `made` is the new backup,
+/// if it has been written.
 ///
 /// # Errors
 /// If the directory cannot be read, or a file cannot be removed.
 pub(super) fn remove_old(
     printer: Printer,
     directory: &Path,
-    made: &Path,
+    made: Option<&Path>,
     keep: usize,
 ) -> Result<usize, Failure> {
     let failed = |error: io::Error| Failure::Io {
@@ -36,23 +38,37 @@ pub(super) fn remove_old(
     };
     let mut paths = finished_backups(directory).map_err(failed)?;
     // The new backup counts as the newest, even if a wrong clock gave later names to earlier ones.
-    paths.sort_by_key(|path| path == made);
+    paths.sort_by_key(|path| Some(&**path) == made);
     // The newest first. A damaged backup has no head.
     let mut backups: Vec<(PathBuf, Option<Head>)> = Vec::new();
     for path in paths.into_iter().rev() {
         let newest = backups.first().and_then(|(_, head)| head.as_ref());
-        let is_trusted = |head: &Head| path == made || newest.is_some_and(|it| succeeds(it, head));
+        let is_trusted =
+            |head: &Head| Some(&*path) == made || newest.is_some_and(|it| succeeds(it, head));
         match usable_head(&path, is_trusted) {
             Err(unread @ Failure::Io { .. }) => printer.warn(&format!("{unread}; the file stays")),
             head => backups.push((path, head.ok())),
         }
     }
-    let heads: Vec<_> = backups.iter().map(|(_, head)| head.as_ref()).collect();
-    let (last, mut removed) = (last_of_earlier_clusters(&heads, keep), 0);
-    for (index, (path, _)) in backups.iter().enumerate().skip(keep) {
+    let heads: Vec<_> =
+        backups.iter().map(|(path, head)| (path.display(), head.as_ref())).collect();
+    let old = expired(printer, &heads, keep);
+    old.iter().try_for_each(|index| fs::remove_file(&backups[*index].0)).map_err(failed)?;
+    Ok(old.len())
+}
+
+/// The indexes of the backups to remove. `backups` has the name and the head of each, and begins
+/// with the newest. A damaged one has no head.
+pub(super) fn expired(
+    printer: Printer,
+    backups: &[(impl Display, Option<&Head>)],
+    keep: usize,
+) -> Vec<usize> {
+    let heads: Vec<_> = backups.iter().map(|(_, head)| *head).collect();
+    let (last, mut old) = (last_of_earlier_clusters(&heads, keep), Vec::new());
+    for (index, (name, _)) in backups.iter().enumerate().skip(keep) {
         let what = format!(
-            "{}, the last backup before the cluster was emptied, or it or a shard was replaced",
-            path.display()
+            "{name}, the last backup before the cluster was emptied, or it or a shard was replaced"
         );
         match last.iter().position(|one| *one == index) {
             Some(..EARLIER_CLUSTERS) => {
@@ -66,16 +82,18 @@ pub(super) fn remove_old(
             )),
             None => {}
         }
-        fs::remove_file(path).map_err(failed)?;
-        removed += 1;
+        old.push(index);
     }
-    Ok(removed)
+    old
 }
 
 /// Reads the head of a backup. Its `keys` is 0 if the backup has only scripts and functions.
 /// Verifies the whole file, but stops at the first data if the head `is_trusted`: the backup is the
 /// new one, or the new one succeeds it.
-fn usable_head(path: &Path, is_trusted: impl Fn(&Head) -> bool) -> Result<Head, Failure> {
+pub(super) fn usable_head(
+    path: &Path,
+    is_trusted: impl Fn(&Head) -> bool,
+) -> Result<Head, Failure> {
     let mut source = Source::open(path)?;
     let head = source.head()?;
     let (is_trusted, mut has_data) = (is_trusted(&head), false);

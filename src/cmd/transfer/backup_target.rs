@@ -19,8 +19,10 @@ use crate::{
     time::{Clock, SystemClock},
 };
 
-/// What the names of backups in a directory begin and end with.
-const NAME: (&str, &str) = ("larder-", ".backup");
+/// What the names of backups in a directory begin with.
+const PREFIX: &str = "larder-";
+/// What they end with.
+pub(super) const SUFFIX: &str = ".backup";
 /// The suffix of a backup's file name while it is being written.
 pub(super) const UNFINISHED: &str = ".unfinished";
 
@@ -53,7 +55,11 @@ impl Target {
             return Ok(Self::Pipe { out, name: "standard output".into(), begun: false });
         }
         let path = match fs::metadata(path) {
-            Ok(about) if about.is_dir() => path.join(name_of_now()),
+            Ok(about) if about.is_dir() => {
+                // They may take the space that this backup needs. It may fit even if they stay.
+                let _ = remove_unfinished(path);
+                unused_name(path)
+            }
             Ok(about) if !about.is_file() => {
                 let out = File::options().write(true).open(path).map_err(|e| failed(path, e))?;
                 let name = path.display().to_string();
@@ -125,7 +131,7 @@ impl Target {
 }
 
 impl Drop for Target {
-    /// Removes an unfinished file. After a crash, the next backup with the same name does.
+    /// Removes an unfinished file. After a crash, the next backup to the same place does.
     fn drop(&mut self) {
         if let Self::File { temporary, path, .. } = self
             && !path.as_os_str().is_empty()
@@ -135,20 +141,33 @@ impl Drop for Target {
     }
 }
 
-/// The backups of a directory that are named by their time, the oldest first. Also removes the
-/// unfinished files of interrupted backups.
+/// Removes the unfinished files of a directory's interrupted backups.
 ///
 /// # Errors
 /// If the directory cannot be read, or such a file cannot be removed.
+fn remove_unfinished(directory: &Path) -> io::Result<()> {
+    let is_unfinished = |name: &str| name.strip_suffix(UNFINISHED).is_some_and(is_named_by_time);
+    files_named(directory, is_unfinished)?.iter().try_for_each(|path| remove_abandoned(path))
+}
+
+/// The backups of a directory that are named by their time, the oldest first.
+///
+/// # Errors
+/// If the directory cannot be read.
 pub(super) fn finished_backups(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    files_named(directory, is_named_by_time)
+}
+
+/// The files of a directory whose names are wanted, in the order of their names.
+pub(super) fn files_named(
+    directory: &Path,
+    is_wanted: fn(&str) -> bool,
+) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
-        let Some(name) = name.to_str() else { continue };
-        if is_named_by_time(name) {
+        if name.to_str().is_some_and(is_wanted) {
             paths.push(directory.join(name));
-        } else if name.strip_suffix(UNFINISHED).is_some_and(is_named_by_time) {
-            remove_abandoned(&directory.join(name))?;
         }
     }
     paths.sort();
@@ -217,19 +236,23 @@ fn remove_abandoned(path: &Path) -> io::Result<()> {
     }
 }
 
-fn name_of_now() -> String {
-    let now = SystemClock::new().wall().0;
-    name_of(Duration::from_millis(now.max(0).unsigned_abs()))
+/// The path for a backup that is made now. If an earlier backup has it, that of a later second.
+fn unused_name(directory: &Path) -> PathBuf {
+    let mut time = Duration::from_millis(SystemClock::new().wall().0.max(0).unsigned_abs());
+    while directory.join(name_of(time)).exists() {
+        time += Duration::from_secs(1);
+    }
+    directory.join(name_of(time))
 }
 
 /// The name of a backup that was made this long after 1970. Colons are not allowed everywhere.
 fn name_of(since_1970: Duration) -> String {
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + since_1970).to_string();
-    format!("{}{}{}", NAME.0, time.replace(':', "-"), NAME.1)
+    format!("{PREFIX}{}{SUFFIX}", time.replace(':', "-"))
 }
 
-fn is_named_by_time(name: &str) -> bool {
-    let time = name.strip_prefix(NAME.0).and_then(|rest| rest.strip_suffix(NAME.1));
+pub(super) fn is_named_by_time(name: &str) -> bool {
+    let time = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
     time.and_then(|time| time.split_once('T')).is_some_and(|(date, time)| {
         humantime::parse_rfc3339(&format!("{date}T{}", time.replace('-', ":"))).is_ok()
     })
@@ -268,6 +291,13 @@ mod tests {
     }
 
     #[test]
+    fn backups_of_the_same_second_have_different_names() {
+        let directory = tempfile::tempdir().unwrap();
+        (0..3).for_each(|_| drop(Target::open(directory.path()).unwrap().finish().unwrap()));
+        assert_eq!(finished_backups(directory.path()).unwrap().len(), 3);
+    }
+
+    #[test]
     fn a_directory_that_cannot_be_synced_still_has_the_backup() {
         let error = |errno: Errno| ignore_unsupported(Err(errno.into()));
         assert!(error(Errno::INVAL).is_ok() && error(Errno::OPNOTSUPP).is_ok());
@@ -287,6 +317,7 @@ mod tests {
         others.iter().for_each(|name| write(name));
         let paths: Vec<_> = backups.iter().map(|name| directory.path().join(name)).collect();
         assert_eq!(finished_backups(directory.path()).unwrap(), paths);
+        remove_unfinished(directory.path()).unwrap();
         let mut left: Vec<&str> = backups.iter().map(String::as_str).chain(others).collect();
         left.sort_unstable();
         assert_eq!(names(directory.path()), left);

@@ -24,14 +24,18 @@ use bytes::Bytes;
 use tokio::task::{JoinError, JoinSet};
 
 use super::{
-    bulk_key::{BulkKey, fitting, is_large, memory_bytes, size},
+    bulk_key::{BulkKey, Expiry, fitting, is_large, memory_bytes, size},
     checkpoint::{LastKeys, Position},
     gathering::Gathering,
     room::Room,
+    scan_parts::Scanner,
     sending::{KeyOutcome, KeyResult, Sender},
     versions::Versions,
 };
-use crate::client::{AnyValue, Client, ClientError};
+use crate::{
+    client::{AnyValue, ClientError},
+    state::ValueSize,
+};
 
 /// The most memory of all batches in flight. A larger value is sent alone.
 const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
@@ -131,10 +135,13 @@ pub(crate) struct Bulk {
     /// The keyspace of all keys that are not answered. `sender` and `room` belong to it.
     keyspace: Arc<str>,
     sender: Sender,
+    scanner: Scanner,
     /// Tracks the free memory of the keyspace, to avoid evictions.
     room: Room,
     batch: Batch,
     partial: Option<PartialKey>,
+    /// See [`Bulk::announce`].
+    announced: Option<ValueSize>,
     tasks: JoinSet<Answer>,
     /// The batches in flight, by their numbers.
     flights: BTreeMap<u64, Flight>,
@@ -155,13 +162,15 @@ pub(crate) struct Bulk {
 
 impl Bulk {
     /// Prepares to write to the client's cluster.
-    pub(crate) fn new(client: &Client, options: BulkOptions) -> Self {
-        let (keyspace, sender) = (Arc::default(), Sender::new(client, options.patience));
+    pub(crate) fn new(scanner: &Scanner, options: BulkOptions) -> Self {
+        let (keyspace, sender) = (Arc::default(), Sender::new(&scanner.client, options.patience));
         Self {
             options,
-            room: Room::new(&sender.plain, &keyspace, options.evict),
+            room: Room::new(&sender.plain, scanner, &keyspace, options.evict),
             keyspace,
             sender,
+            scanner: scanner.clone(),
+            announced: None,
             batch: Batch::default(),
             partial: None,
             tasks: JoinSet::new(),
@@ -180,7 +189,8 @@ impl Bulk {
 
     /// Writes a key to a keyspace, which must exist. Returns as soon as there is memory for the
     /// next one, and the answer may come later. Keys of the same keyspace should follow each other.
-    /// If the key `continues`, the next call must bring further elements of it.
+    /// If the key `continues`, the next call must bring further elements of it. The last one
+    /// decides when the key expires.
     ///
     /// # Errors
     /// The first error that is not due to a key or a full keyspace. Do not write on after it.
@@ -190,15 +200,11 @@ impl Bulk {
         mut key: BulkKey,
         continues: bool,
     ) -> Result<(), ClientError> {
-        if self.keyspace != *keyspace {
-            self.settle().await?;
-            self.sender = self.sender.keyspace(keyspace);
-            self.room = Room::new(&self.sender.plain, keyspace, self.options.evict);
-            self.keyspace = Arc::clone(keyspace);
-        }
+        self.enter(keyspace).await?;
+        let whole = self.announced.take();
         key.value = match (self.partial.take(), key.value) {
             (Some(PartialKey::Large(gathering)), value) => {
-                return self.gather(gathering, value, continues).await;
+                return self.gather(gathering, value, key.expiry, continues).await;
             }
             (
                 Some(PartialKey::Small(BulkKey { value: AnyValue::Elements(_, mut all), .. })),
@@ -217,12 +223,50 @@ impl Bulk {
             full.unwritten += u64::from(!continues);
         } else if is_large {
             let sender = self.sender.clone();
-            let gathering = Gathering::begin(sender, &mut self.room, &key, self.options).await?;
-            self.gather(Box::new(gathering), key.value, continues).await?;
+            let gathering =
+                Gathering::begin(sender, &mut self.room, &key, whole, self.options).await?;
+            self.gather(Box::new(gathering), key.value, key.expiry, continues).await?;
         } else if continues {
             self.partial = Some(PartialKey::Small(key));
         } else {
             self.add(key).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes the size of the whole collection, of which the next call of `write` brings a part.
+    pub(crate) fn announce(&mut self, size: ValueSize) {
+        self.announced = Some(size);
+    }
+
+    /// Forgets the parts of a key whose last part has not come.
+    pub(crate) async fn abandon(&mut self) {
+        if let Some(PartialKey::Large(gathering)) = self.partial.take() {
+            gathering.abandon().await;
+            self.room.forget();
+        }
+    }
+
+    /// Counts a key that the caller has written itself.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub(super) async fn count(
+        &mut self,
+        keyspace: &Arc<str>,
+        result: KeyResult,
+    ) -> Result<(), ClientError> {
+        self.enter(keyspace).await?;
+        self.record(result, self.mark).await
+    }
+
+    /// Makes this keyspace the present one.
+    async fn enter(&mut self, keyspace: &Arc<str>) -> Result<(), ClientError> {
+        if self.keyspace != *keyspace {
+            self.settle().await?;
+            self.sender = self.sender.keyspace(keyspace);
+            self.room = Room::new(&self.sender.plain, &self.scanner, keyspace, self.options.evict);
+            self.keyspace = Arc::clone(keyspace);
         }
         Ok(())
     }
@@ -233,6 +277,14 @@ impl Bulk {
     /// As [`Self::write`].
     pub(crate) async fn settle(&mut self) -> Result<(), ClientError> {
         self.send().await?;
+        self.await_answers().await
+    }
+
+    /// Waits for the answers to the batches in flight, and sends nothing.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub(super) async fn await_answers(&mut self) -> Result<(), ClientError> {
         self.wait_until(|bulk| bulk.flights.is_empty()).await
     }
 
@@ -326,6 +378,7 @@ impl Bulk {
         &mut self,
         mut gathering: Box<Gathering>,
         value: AnyValue,
+        expiry: Expiry,
         continues: bool,
     ) -> Result<(), ClientError> {
         let AnyValue::Elements(_, elements) = value else {
@@ -336,7 +389,7 @@ impl Bulk {
             self.partial = Some(PartialKey::Large(gathering));
             return Ok(());
         }
-        let result = gathering.finish(&mut self.room, elements).await?;
+        let result = gathering.finish(&mut self.room, elements, expiry).await?;
         self.record(result, self.mark).await
     }
 
@@ -346,7 +399,7 @@ impl Bulk {
         self.wait_until(Self::may_send).await?;
         if !self.room.spend_allowance(&self.batch.keys).await {
             // The keys may not fit. The cluster's usage is exact only while no write is in flight.
-            self.wait_until(|bulk| bulk.flights.is_empty()).await?;
+            self.await_answers().await?;
             let fits = self.room.admit(&self.batch.keys, self.options.replace).await?;
             for (key, fits) in mem::take(&mut self.batch.keys).into_iter().zip(fits) {
                 if fits {

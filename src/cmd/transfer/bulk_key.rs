@@ -96,7 +96,15 @@ fn packed_size(hash: &Hash) -> Option<ValueSize> {
 /// Returns any other value unchanged.
 pub(crate) fn fitting(value: AnyValue) -> AnyValue {
     match value {
-        AnyValue::Hash(hash) if packed_size(&hash).is_none() => {
+        AnyValue::Hash(ref hash) if packed_size(hash).is_none() => fields_as_elements(value),
+        value => value,
+    }
+}
+
+/// Converts a hash to a collection of elements. Returns any other value unchanged.
+pub(super) fn fields_as_elements(value: AnyValue) -> AnyValue {
+    match value {
+        AnyValue::Hash(hash) => {
             let field = |(name, value)| Element::field(name, value);
             AnyValue::Elements(ElementsType::Hash, hash.into_iter().map(field).collect())
         }

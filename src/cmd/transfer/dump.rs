@@ -12,7 +12,7 @@ use clap::Args;
 use futures::TryStreamExt;
 use tonic::Code;
 
-use super::{dump_redis::redis_commands, line};
+use super::{dump_redis::RedisCommands, line, long_line, scan_parts::Scanner};
 use crate::{
     api::redis::{database_of_keyspace, libraries_in},
     client::{AnyValue, Client, ClientError, Keyspace, Keyspaces, ScanOptions},
@@ -68,14 +68,19 @@ pub struct DumpArgs {
 }
 
 /// Runs `dump`.
-pub(crate) async fn run(client: &Client, printer: Printer, args: DumpArgs) -> Result<(), Failure> {
+pub(crate) async fn run(
+    scanner: &Scanner,
+    printer: Printer,
+    args: DumpArgs,
+) -> Result<(), Failure> {
+    let client = &scanner.client;
     let out = BufWriter::with_capacity(256 * 1024, io::stdout().lock());
-    let mut dump = Dump { args: &args, printer, out, owners: BTreeSet::new() };
+    let mut dump = Dump { args: &args, scanner, printer, out, owners: BTreeSet::new() };
     if args.all {
         return dump.everything(client).await;
     }
     let name = &args.keyspace.keyspace;
-    dump.keys(&args.keyspace.of(client), None).await?;
+    dump.keys(name, None).await?;
     if args.redis && database_of_keyspace(name).is_some_and(|database| database > 0) {
         dump.warn(&format!(
             "the commands have no SELECT; pipe them to redis-cli -n {name} --pipe, or add --all"
@@ -105,6 +110,7 @@ fn may_lack_keyspaces(all: &Keyspaces) -> bool {
 /// A dump in progress.
 struct Dump<'a> {
     args: &'a DumpArgs,
+    scanner: &'a Scanner,
     printer: Printer,
     out: BufWriter<StdoutLock<'static>>,
     /// The roles that have function libraries.
@@ -166,7 +172,7 @@ impl Dump<'_> {
         }
         let Some(database) = database_of_keyspace(&keyspace.name) else { return Ok(()) };
         // Scan even a keyspace that seems empty: its number of keys may be old, or unknown.
-        self.keys(&client, Some(database)).await.map_err(|failure| match failure {
+        self.keys(&keyspace.name, Some(database)).await.map_err(|failure| match failure {
             Failure::Client(cause) => {
                 let shard = keyspace.shard;
                 let message = format!(
@@ -246,19 +252,16 @@ impl Dump<'_> {
         self.out.flush().map_err(Failure::stdout)
     }
 
-    /// Writes the keys of the client's keyspace, after the SELECT of a database if one is given.
-    async fn keys(&mut self, client: &Client, database: Option<u32>) -> Result<(), Failure> {
+    /// Writes the keys of a keyspace, after the SELECT of a database if one is given.
+    async fn keys(&mut self, keyspace: &str, database: Option<u32>) -> Result<(), Failure> {
         let label = database.map(|number| format!("database {number}: ")).unwrap_or_default();
         let DumpArgs { prefix, keys_only, limit, redis, .. } = self.args;
-        let mut entries = client.scan_any(ScanOptions {
-            prefix: Bytes::copy_from_slice(prefix.as_encoded_bytes()),
-            keys_only: *keys_only,
-            limit: *limit,
-            resume: true,
-            ..ScanOptions::default()
-        });
+        let wanted = Bytes::copy_from_slice(prefix.as_encoded_bytes());
+        let mut parts = self.scanner.keyspace(keyspace).scan(wanted, *keys_only, *limit);
         let (mut found, mut revision) = (0_u64, None);
-        while let Some(entry) = entries.try_next().await? {
+        let (mut commands, mut is_first) = (RedisCommands::default(), true);
+        while let Some(part) = parts.next().await? {
+            let entry = &part.entry;
             if revision.is_some_and(|revision| revision != entry.revision) {
                 self.warn(&format!(
                     "{label}the connection broke after {}; the rest is as of revision {}",
@@ -272,13 +275,16 @@ impl Dump<'_> {
             }
             revision = Some(entry.revision);
             let written = if *redis {
-                self.out.write_all(&redis_commands(&entry))
+                commands.write(&mut self.out, &part, is_first)
+            } else if part.continues || !is_first {
+                long_line::write(&mut self.out, &part, is_first)
             } else {
                 let value = (!keys_only).then_some(&entry.value);
                 writeln!(self.out, "{}", line::format(&entry.key, value, entry.ttl))
             };
             written.map_err(Failure::stdout)?;
-            found += 1;
+            is_first = !part.continues;
+            found += u64::from(is_first);
         }
         self.out.flush().map_err(Failure::stdout)?;
         self.note(&match (revision, no_wildcard(prefix.as_encoded_bytes())) {

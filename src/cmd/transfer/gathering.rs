@@ -98,12 +98,13 @@ fn elements_missing() -> ClientError {
 }
 
 impl Gathering {
-    /// Prepares for a key, and writes no element yet. With [`BulkOptions::deletes_first`], `first`
-    /// must have all elements.
+    /// Prepares for a key, and writes no element yet. [`BulkOptions::deletes_first`] needs the
+    /// size of the `whole` collection, unless `first` has all elements.
     pub(super) async fn begin(
         sender: Sender,
         room: &mut Room,
         first: &BulkKey,
+        whole: Option<ValueSize>,
         options: BulkOptions,
     ) -> Result<Self, ClientError> {
         let AnyValue::Elements(kind, _) = first.value else {
@@ -126,7 +127,9 @@ impl Gathering {
         if exists
             && !is_denied
             && options.deletes_first
-            && room.fits_only_after_delete(&target, size(&first.value)).await?
+            && room
+                .fits_only_after_delete(&target, whole.unwrap_or_else(|| size(&first.value)))
+                .await?
         {
             client.delete(target.clone()).await?;
         }
@@ -166,7 +169,9 @@ impl Gathering {
         &mut self,
         room: &mut Room,
         mut elements: Vec<Element>,
+        expiry: Expiry,
     ) -> Result<KeyResult, ClientError> {
+        self.expiry = expiry;
         let last = elements.pop();
         self.add(room, elements).await?;
         self.size = grown(self.size, self.kind, last.as_slice());
@@ -188,6 +193,11 @@ impl Gathering {
             ));
         }
         Ok(KeyResult { key: self.target.clone(), size: self.size, outcome })
+    }
+
+    /// Deletes the temporary key. If that fails, the key expires.
+    pub(super) async fn abandon(&self) {
+        let _ = self.sender.once.delete(self.key.clone()).await;
     }
 
     /// Reserves memory for the elements, and sends them in as many requests as they need.
@@ -298,8 +308,7 @@ impl Gathering {
     /// # Errors
     /// `error` itself, unless it is due to this key.
     async fn give_up(&self, error: ClientError) -> Result<KeyOutcome, ClientError> {
-        // The first error says more than a second one.
-        let _ = self.sender.once.delete(self.key.clone()).await;
+        self.abandon().await;
         if is_due_to_key(&error) { Ok(KeyOutcome::Refused(error)) } else { Err(error) }
     }
 }

@@ -2,20 +2,30 @@
 //!
 //! # Reading order
 //! `address` and `source` connect to a server and explain its errors. `primaries` connects to all
-//! servers of a Redis Cluster, which `slot_map` lists. `read` reads keys there, and `kinds` has the
-//! types that can be copied. `target` reads and writes keys in Larder. `transfer` compares both
-//! sides and decides what to write; `report` counts. `follow` repeats that for the changes that
+//! servers of a Redis Cluster, which `slot_map` lists. `condition` watches the servers for
+//! evictions and stale data. `read` reads keys there, and `kinds` has the types that can be copied.
+//! `large` handles values that need several `pages`, by their `digest`.
+//!
+//! `target` reads and writes keys in Larder. `transfer` compares both sides
+//! and decides what to write; `report` counts. `follow` repeats that for the changes that
 //! `changes` collects, after `notifications` has switched them on. `left_out` finds what the source
 //! has besides, `eviction` compares the eviction policies, and `forecast` ends a dry run.
+//!
+//! All primaries of a Redis Cluster are read only with `--cluster`, because released scripts import
+//! each primary in turn.
 
 mod address;
 mod changes;
+mod condition;
+mod digest;
 mod eviction;
 mod follow;
 mod forecast;
 mod kinds;
+mod large;
 mod left_out;
 mod notifications;
+mod pages;
 mod primaries;
 mod read;
 mod report;
@@ -25,13 +35,14 @@ mod streams;
 mod target;
 mod transfer;
 
-use std::{collections::BTreeSet, ffi::OsString, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
 use serde_json::Value;
 
 use self::{
     address::Address,
+    condition::EvictionGuard,
     forecast::Forecast,
     left_out::LeftOut,
     primaries::{Discovery, Primaries},
@@ -43,6 +54,7 @@ use self::{
 use super::{
     bulk::BulkOptions,
     capacity::{Capacity, feature_level},
+    scan_parts::Scanner,
 };
 use crate::{
     api::redis::{database_of_keyspace, keyspace_of_database},
@@ -68,6 +80,9 @@ in Larder keeps its value, unless --replace is given. Keys that do not fit are s
 listed at the end; the exit code is then 3. The command is safe to interrupt and to repeat. It
 copies one database, unless --all is given, and names the other databases and the functions. A
 keyspace that is full gets no further keys; the other databases are copied, and the exit code is 1.
+
+The command reads large values in pages, and stops if the source begins to evict keys. After
+--follow or --verify, exit code 0 means that Larder has the same keys as the source's primary.
 
 With --cluster, the address may be that of any node of a Redis Cluster. The command copies the keys
 of all primaries. It refuses a cluster with hash slots that have no primary, or are being migrated.
@@ -110,6 +125,9 @@ pub struct ImportArgs {
     /// Let Larder evict other keys if the keyspace is full.
     #[arg(long)]
     pub evict: bool,
+    /// Go on if the source begins to evict keys.
+    #[arg(long)]
+    pub let_source_evict: bool,
     /// Copy the keys of all primaries of a Redis Cluster, not only those of the given node.
     #[arg(long)]
     pub cluster: bool,
@@ -128,15 +146,20 @@ pub struct ImportArgs {
 }
 
 impl ImportArgs {
-    fn discovery(&self, address: Address) -> Result<Discovery, Failure> {
-        Ok(Discovery::new(Source::new(address, self.source_ca.clone())?, self.cluster))
+    fn discovery(
+        &self,
+        address: Address,
+        guard: &Arc<EvictionGuard>,
+    ) -> Result<Discovery, Failure> {
+        let source = Source::new(address, self.source_ca.clone(), Arc::clone(guard))?;
+        Ok(Discovery::new(source, self.cluster))
     }
 }
 
 /// The import of one database into one keyspace.
 struct Job<'a> {
     source: Discovery,
-    client: &'a Client,
+    scanner: &'a Scanner,
     keyspace: String,
     /// Whether `--all` is given, so that there may be other jobs.
     is_one_of_all: bool,
@@ -165,7 +188,7 @@ impl Job<'_> {
             evict: self.evict,
             ..BulkOptions::new(self.patience)
         };
-        Target::new(self.client, &self.keyspace, options)
+        Target::new(self.scanner, &self.keyspace, options)
     }
 
     fn transfer<'a>(
@@ -189,7 +212,8 @@ impl Job<'_> {
 
 /// What all jobs of an import share.
 struct Import<'a> {
-    client: &'a Client,
+    scanner: &'a Scanner,
+    guard: Arc<EvictionGuard>,
     printer: Printer,
     args: &'a ImportArgs,
     address: Address,
@@ -202,12 +226,13 @@ struct Import<'a> {
 
 /// Runs `import`.
 pub(crate) async fn run(
-    client: &Client,
+    scanner: &Scanner,
     printer: Printer,
     args: ImportArgs,
 ) -> Result<(), Failure> {
     let address = args.source.parse()?;
-    let source = args.discovery(address.clone())?;
+    let (client, guard) = (&scanner.client, Arc::new(EvictionGuard::new(args.let_source_evict)));
+    let source = args.discovery(address.clone(), &guard)?;
     if let Some(hint) = no_wildcard(args.prefix.as_encoded_bytes()) {
         printer.note(&hint);
     }
@@ -249,11 +274,13 @@ pub(crate) async fn run(
         replace: args.replace || args.follow,
         delete: args.delete,
         follow: args.follow,
+        is_of_all: args.all,
         value_limit: limits.as_ref().map_or(ValueLimit::MOST, value_limit),
         feature_level,
     };
     let forecast = limits.filter(|_| args.dry_run).map(|all| Forecast::new(all, feature_level));
-    let mut import = Import { client, printer, args: &args, address, rules, left_out, forecast };
+    let mut import =
+        Import { scanner, guard, printer, args: &args, address, rules, left_out, forecast };
     let (mut failures, mut to_copy) = (Vec::new(), databases.clone());
     if args.follow {
         failures = import.follow(&databases).await?;
@@ -264,14 +291,30 @@ pub(crate) async fn run(
             to_copy.extend(now.into_keys().filter(|database| !databases.contains(database)));
         }
     }
+    let watched =
+        if args.follow && !to_copy.is_empty() { &databases | &to_copy } else { [].into() };
+    let evictions_before = import.evictions(&watched).await?;
     for database in to_copy {
         failures.extend(job_failure(import.copy(database).await)?);
+    }
+    let evicted = import.evictions(&watched).await?.saturating_sub(evictions_before);
+    if evicted > 0 {
+        failures.push(Failure::Unmet { message: after_evictions(evicted), applied: Applied::Yes });
     }
     // A full keyspace sorts last, and so decides the exit code.
     failures.sort_by_key(is_full);
     let Some(worst) = failures.pop() else { return Ok(()) };
     failures.iter().for_each(|failure| printer.error(failure));
     Err(worst)
+}
+
+/// What `--follow` says if Larder has evicted keys that it had already compared.
+fn after_evictions(evicted: u64) -> String {
+    format!(
+        "Larder has evicted {} during the last comparison, so it lacks keys of the source; give \
+         the keyspace more memory (larder keyspace set, larder limits set)",
+        count(evicted, "key")
+    )
 }
 
 /// Whether a job has ended because its keyspace is full.
@@ -309,7 +352,7 @@ async fn all_databases(
     let mut databases: BTreeSet<_> = std::mem::take(&mut left_out.databases).into_keys().collect();
     databases.insert(0);
     let present = client.keyspaces().await?.keyspaces;
-    if args.delete || args.verify {
+    if args.delete || args.verify || args.follow {
         // The source does not list a database that has become empty.
         let with_keys = present.iter().filter(|keyspace| keyspace.keys > 0);
         databases.extend(with_keys.filter_map(|keyspace| database_of_keyspace(&keyspace.name)));
@@ -357,10 +400,10 @@ fn value_limit(limits: &Limits) -> ValueLimit {
 
 impl<'a> Import<'a> {
     fn job(&self, database: u32) -> Result<Job<'a>, Failure> {
-        let Self { client, printer, args, rules, .. } = *self;
+        let Self { scanner, printer, args, rules, .. } = *self;
         Ok(Job {
-            source: args.discovery(Address { database, ..self.address.clone() })?,
-            client,
+            source: args.discovery(Address { database, ..self.address.clone() }, &self.guard)?,
+            scanner,
             keyspace: match args.all {
                 true => keyspace_of_database(database),
                 false => args.keyspace.keyspace.clone(),
@@ -384,7 +427,7 @@ impl<'a> Import<'a> {
         let mut room = None;
         if let Some(forecast) = &mut self.forecast {
             let name = &job.keyspace;
-            let capacity = Capacity::of(self.client, name).await?;
+            let capacity = Capacity::of(&self.scanner.client, name).await?;
             // A dry run of all databases tells which sizes the missing keyspaces need.
             if capacity.is_none() && !job.is_one_of_all {
                 let advice = match name == "0" {
@@ -416,7 +459,12 @@ impl<'a> Import<'a> {
             jobs.push(job);
         }
         let (reports, mut failures) = (follow::follow(&jobs, self.printer).await?, Vec::new());
-        for ((job, warning), report) in jobs.iter().zip(warnings).zip(reports) {
+        for ((job, warning), mut report) in jobs.iter().zip(warnings).zip(reports) {
+            // Only now, because the keys of another database may have evicted this one's.
+            if let Ok(report) = &mut report {
+                let evictions = job.target().evictions().await?;
+                report.evicted = evictions.saturating_sub(report.evictions_before);
+            }
             if job.is_one_of_all && report.is_ok() {
                 self.printer.note(&job.heading());
             }
@@ -426,13 +474,22 @@ impl<'a> Import<'a> {
         Ok(failures)
     }
 
+    /// How many keys the keyspaces of these databases have ever evicted.
+    async fn evictions(&self, databases: &BTreeSet<u32>) -> Result<u64, Failure> {
+        let mut sum = 0;
+        for database in databases {
+            sum += self.job(*database)?.target().evictions().await?;
+        }
+        Ok(sum)
+    }
+
     /// Warns if the keyspace may evict keys that the source would keep, and returns the warning.
     /// Ignores a missing or unreachable keyspace, which the copy itself reports.
     async fn warn_of_evictions(&self, job: &Job<'_>) -> Option<String> {
         if self.rules.is_comparison {
             return None;
         }
-        let keyspaces = self.client.keyspaces().await.ok()?.keyspaces;
+        let keyspaces = self.scanner.client.keyspaces().await.ok()?.keyspaces;
         let policy = find_keyspace(&keyspaces, &job.keyspace)?.policy?;
         let mut sources = self.left_out.policies.iter();
         let warning =
@@ -441,9 +498,10 @@ impl<'a> Import<'a> {
         Some(warning)
     }
 
-    /// Prints the result of a job. Fails if keys do not fit, if `--verify` has found differences,
-    /// or if the source changed during the last comparison. `warning` is the eviction warning, and
-    /// `room` the free bytes of the keyspace in a dry run. Both go only into the JSON result.
+    /// Prints the result of a job. Fails if keys do not fit, if the source was stale or did not
+    /// hold still, or if `--verify` or `--follow` leaves differences. `warning` is the eviction
+    /// warning, and `room` the free bytes of the keyspace in a dry run. Both go only into the JSON
+    /// result.
     fn conclude(
         &self,
         job: &Job<'_>,
@@ -479,13 +537,27 @@ impl<'a> Import<'a> {
                 report.same
             ));
         }
-        let why = match shortage.or_else(|| report.difference().filter(|_| rules.is_comparison)) {
+        let must_be_equal = rules.is_comparison || rules.follow;
+        let stale = report.stale.as_ref().map(|why| format!("{why}; import from the primary"));
+        let why = match stale.or(shortage).or_else(|| report.difference().filter(|_| must_be_equal))
+        {
             _ if rules.follow && report.changed.keys > 0 => {
                 "the source was written during the last comparison; stop its writers, then run the \
                  same command again"
                     .to_owned()
             }
             Some(why) => why,
+            None if report.is_source_written => {
+                "the source was written during the comparison, so Larder may differ; stop its \
+                 writers, then run the same command again"
+                    .to_owned()
+            }
+            None if report.evicted > 0 => after_evictions(report.evicted),
+            None if report.restless.keys > 0 && self.forecast.is_none() => format!(
+                "{} of the source changed during each attempt to read it; stop the writers, then \
+                 run the same command again",
+                count(report.restless.keys, "key")
+            ),
             None if report.unfit() > 0 => format!(
                 "Larder cannot hold {} of the source; see docs/redis.md, \"Before you move\"",
                 count(report.unfit(), "key")

@@ -138,6 +138,30 @@ pub(crate) fn parse(line: &[u8]) -> Result<Line, String> {
     Ok(Line { key, value, ttl: fields.ttl_ms.map(Duration::from_millis) })
 }
 
+/// Whether the beginning of a line, which ends with the `[` of its collection, has the key.
+pub(super) fn has_key(beginning: &[u8]) -> bool {
+    let fields = serde_json::from_slice::<Fields>(&[beginning, b"]}"].concat());
+    fields.is_ok_and(|fields| fields.key.or(fields.key_base64).is_some())
+}
+
+/// Checks that a part of a stream may follow the elements `before` it.
+pub(super) fn check_order(before: &AnyValue, part: &AnyValue) -> Result<(), String> {
+    let (AnyValue::Elements(ElementsType::Stream, before), AnyValue::Elements(_, part)) =
+        (before, part)
+    else {
+        return Ok(());
+    };
+    let (Some(last), Some(next)) = (before.last(), part.first()) else { return Ok(()) };
+    let id = EntryId::of(&next.value);
+    let are_marks = id == EntryId::default() && EntryId::of(&last.value) == id;
+    match id > EntryId::of(&last.value)
+        || are_marks && compare_marks(&next.value, &last.value).is_gt()
+    {
+        true => Ok(()),
+        false => Err(format!("the ID \"{id}\" is not above the last")),
+    }
+}
+
 /// Checks the limits that every cluster has for a value.
 fn check(value: &AnyValue) -> Result<(), String> {
     let (what, is_empty) = match value {

@@ -15,6 +15,8 @@ const BUFFER_BYTES: usize = 256 * 1024;
 pub(crate) struct Lines {
     input: Box<dyn BufRead>,
     encoding: Encoding,
+    /// Whether the last call has returned only a piece of a line.
+    is_within_line: bool,
 }
 
 impl Lines {
@@ -28,7 +30,7 @@ impl Lines {
         let encoding = Encoding::of(&start);
         let input: Chain<_, _> =
             Cursor::new(start).chain(BufReader::with_capacity(BUFFER_BYTES, input));
-        Ok(Self { input: Box::new(input), encoding })
+        Ok(Self { input: Box::new(input), encoding, is_within_line: false })
     }
 
     /// A file, from the line that begins at this offset.
@@ -40,11 +42,12 @@ impl Lines {
         let length = file.read_at(&mut start, 0)?;
         file.seek(SeekFrom::Start(offset))?;
         let input = Box::new(BufReader::with_capacity(BUFFER_BYTES, file));
-        Ok(Self { input, encoding: Encoding::of(&start[..length]) })
+        Ok(Self { input, encoding: Encoding::of(&start[..length]), is_within_line: false })
     }
 
-    /// Reads the next line into `line` as UTF-8, with its newline. Reads at most `most` bytes, and
-    /// leaves the rest to the next call. Returns how many bytes of input it has read: 0 at the end.
+    /// Reads the next line into `line` as UTF-8, with its newline. Reads about `most` bytes, an
+    /// even number, and leaves the rest to the next call. Returns how many bytes of input it has
+    /// read: 0 at the end.
     ///
     /// # Errors
     /// If the input fails, or has damaged UTF-16.
@@ -66,8 +69,22 @@ impl Lines {
                 break;
             }
         }
+        let (mark, high_byte): (&[u8], _) = match self.encoding {
+            Encoding::Utf8 => (b"\xef\xbb\xbf", None),
+            Encoding::Utf16Le => (b"\xff\xfe", line.last()),
+            Encoding::Utf16Be => (b"\xfe\xff", line.iter().nth_back(1)),
+        };
+        // The two halves of a surrogate pair stay together.
+        if line.len() as u64 == most && high_byte.is_some_and(|byte| (0xd8..0xdc).contains(byte)) {
+            self.input.as_mut().take(2).read_to_end(line)?;
+        }
         let length = line.len() as u64;
+        if self.is_within_line {
+            // The conversion drops a byte order mark, which within a line is a character.
+            line.splice(..0, mark.iter().copied());
+        }
         *line = self.encoding.to_utf8(mem::take(line))?;
+        self.is_within_line = length > 0 && !line.ends_with(b"\n");
         Ok(length)
     }
 }
@@ -80,6 +97,23 @@ mod tests {
 
     /// Characters with the byte of a newline in either half, and a line without an end.
     const TEXT: &str = "\u{feff}one\r\n\n\u{10a}\u{a0a}\u{a00}\nlast";
+
+    #[test]
+    fn the_pieces_of_a_line_have_all_its_characters() {
+        let text = "\u{feff}a\u{feff}\u{1f600}\u{feff}b\u{1f600}\n";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        for content in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+        {
+            for most in [4, 6, 8] {
+                let mut lines = Lines::of(Cursor::new(content.clone())).unwrap();
+                let (mut piece, mut whole) = (Vec::new(), Vec::new());
+                while lines.next(most, &mut piece).unwrap() > 0 {
+                    whole.append(&mut piece);
+                }
+                assert_eq!(whole, text.as_bytes()[3..], "pieces of {most}");
+            }
+        }
+    }
 
     #[test]
     fn lines_are_the_same_in_every_encoding_and_from_every_offset() {

@@ -20,8 +20,10 @@ use super::{
     bulk_key::{BulkKey, Expiry},
     checkpoint::{Checkpoint, FileIdentity, Position, cluster_identity},
     input_progress::{InputProgress, skipped_json},
-    line::{self, Line},
+    line::Line,
     lines::Lines,
+    long_line::{PIECE_BYTES, Splitter},
+    scan_parts::Scanner,
 };
 use crate::{
     client::{Client, ClientError},
@@ -34,8 +36,8 @@ use crate::{
     state::{DEFAULT_KEYSPACE_NAME, MAX_BATCH_OPERATIONS},
 };
 
-/// The longest line. A line has a whole collection, so this only stops input without line ends.
-const MAX_LINE_BYTES: u64 = 2 * 1024 * 1024 * 1024;
+/// The longest text that cannot be cut between elements. This only stops input without line ends.
+const MAX_LINE_BYTES: usize = 2 * 1024 * 1024 * 1024;
 
 /// Import keys from JSON lines.
 #[derive(Debug, Clone, Args)]
@@ -83,8 +85,12 @@ pub struct LoadArgs {
 }
 
 /// Runs `load`.
-pub(crate) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Result<(), Failure> {
-    let client = &args.keyspace.of(client);
+pub(crate) async fn run(
+    scanner: &Scanner,
+    printer: Printer,
+    args: LoadArgs,
+) -> Result<(), Failure> {
+    let client = &args.keyspace.of(&scanner.client);
     let mut cluster_id = cluster_identity(client).await?;
     // Progress in one keyspace says nothing about another.
     if args.keyspace.keyspace != DEFAULT_KEYSPACE_NAME {
@@ -109,9 +115,10 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Re
     };
     let mut load = Load {
         lines: input.begin(start.offset).map_err(unreadable)?,
-        line: Vec::new(),
+        piece: Vec::new(),
+        line: Splitter::default(),
         read: start,
-        bulk: Bulk::new(client, options),
+        bulk: Bulk::new(scanner, options),
         progress: InputProgress::new(printer, checkpoint, start),
     };
     load.bulk.mark(start);
@@ -193,9 +200,10 @@ fn unreadable(error: io::Error) -> Failure {
 /// A load in progress.
 struct Load {
     lines: Lines,
-    /// The buffer for a line.
-    line: Vec<u8>,
-    /// The position after the last line that was read.
+    /// The buffer for a piece of a line.
+    piece: Vec<u8>,
+    line: Splitter,
+    /// The number of complete lines, and the offset after the last piece.
     read: Position,
     bulk: Bulk,
     progress: InputProgress,
@@ -207,10 +215,12 @@ impl Load {
         let mut ended = Ok(());
         while self.bulk.full().is_empty() {
             match self.next_key() {
-                Ok(Some(key)) => {
-                    let written = self.bulk.write(keyspace, key, false).await;
+                Ok(Some((key, continues))) => {
+                    let written = self.bulk.write(keyspace, key, continues).await;
                     written.map_err(|error| self.stopped(error))?;
-                    self.progress.advance(&mut self.bulk, self.read);
+                    if !continues {
+                        self.progress.advance(&mut self.bulk, self.read);
+                    }
                 }
                 end => {
                     ended = end.map(drop);
@@ -218,6 +228,7 @@ impl Load {
                 }
             }
         }
+        self.bulk.abandon().await;
         self.bulk.close().await.map_err(|error| self.stopped(error))?;
         match self.bulk.full().get(keyspace) {
             Some(full) => Err(self.stopped(full.cause.clone())),
@@ -225,29 +236,38 @@ impl Load {
         }
     }
 
-    /// The key of the next line that is not empty; `None` at the end.
-    fn next_key(&mut self) -> Result<Option<BulkKey>, Failure> {
+    /// The key of the next line that is not empty, or a part of it, and whether further parts
+    /// follow. `None` at the end.
+    fn next_key(&mut self) -> Result<Option<(BulkKey, bool)>, Failure> {
         loop {
-            let bytes = self.lines.next(MAX_LINE_BYTES, &mut self.line).map_err(unreadable)?;
-            if bytes == 0 {
+            let bytes = self.lines.next(PIECE_BYTES as u64, &mut self.piece).map_err(unreadable)?;
+            self.line.push(&self.piece);
+            if self.line.pending_bytes() == 0 && bytes == 0 {
                 return Ok(None);
             }
+            let continues = bytes > 0 && !self.piece.ends_with(b"\n");
             let number = self.read.lines + 1;
-            self.read = Position { lines: number, offset: self.read.offset + bytes };
-            if bytes == MAX_LINE_BYTES && !self.line.ends_with(b"\n") {
+            self.read.offset += bytes;
+            self.read.lines += u64::from(!continues);
+            if self.line.pending_bytes() > MAX_LINE_BYTES {
                 return Err(Failure::Input(format!(
-                    "line {number} is longer than {MAX_LINE_BYTES} bytes; copy such a key with \
-                     larder backup"
+                    "line {number} is longer than {MAX_LINE_BYTES} bytes; write its key before its \
+                     collection, or copy it with larder backup"
                 )));
             }
-            if self.line.trim_ascii().is_empty() {
-                continue;
-            }
-            let Line { key, value, ttl } = line::parse(&self.line).map_err(|why| {
+            let part = match continues {
+                // The input has ended without a newline.
+                true if bytes < PIECE_BYTES as u64 => Ok(None),
+                true => self.line.next_part(),
+                false => self.line.finish(),
+            };
+            let part = part.map_err(|why| {
                 Failure::Input(format!("line {number}: {why}; the lines before it are written"))
             })?;
-            let expiry = ttl.map_or(Expiry::Never, Expiry::After);
-            return Ok(Some(BulkKey { key, value, expiry }));
+            if let Some(Line { key, value, ttl }) = part {
+                let expiry = ttl.map_or(Expiry::Never, Expiry::After);
+                return Ok(Some((BulkKey { key, value, expiry }, continues)));
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 mod backup_dir;
+pub(super) mod backup_list;
 mod backup_retention;
 pub(super) mod backup_source;
 pub(super) mod backup_target;
@@ -17,9 +18,14 @@ mod input_progress;
 pub(super) mod line;
 pub(super) mod lines;
 pub(super) mod load;
+mod long_line;
 pub(super) mod long_ttl;
 pub(super) mod restore;
+mod restore_libraries;
+mod restore_metadata;
+pub(super) mod restore_once;
 pub(super) mod restore_settings;
 mod room;
+pub(super) mod scan_parts;
 pub(super) mod sending;
 mod versions;

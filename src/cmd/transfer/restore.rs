@@ -23,12 +23,18 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::{
+    backup_list,
     backup_source::Source,
     bulk::{Bulk, BulkCounts, BulkOptions, FullKeyspace, RefusedKey},
-    bulk_key::{BulkKey, Expiry},
+    bulk_key::{BulkKey, Expiry, size},
     checkpoint::{Checkpoint, FileIdentity, Position, cluster_identity},
     input_progress::{InputProgress, skipped_json},
+    restore_libraries,
+    restore_metadata::RestoredMetadata,
+    restore_once::{self, RESTORED_KEYSPACE},
     restore_settings,
+    scan_parts::Scanner,
+    sending::KeyResult,
 };
 use crate::{
     backup::{BackupError, BackupKey, BackupSection, BackupValue, Decoder, Head, Keys},
@@ -39,6 +45,7 @@ use crate::{
         positive_duration,
         progress::{Progress, Unit},
     },
+    service::FUNCTIONS_KEYSPACE,
     state::{Field, LOST_REVISIONS, Score, ValueType, validate_keyspace_name},
     time::{Clock, SystemClock},
 };
@@ -73,6 +80,7 @@ Examples:
   larder restore monday.backup
   larder restore monday.backup --keyspace sessions --replace
   larder restore monday.backup --keyspace default=old --prefix user:
+  larder restore /backups --newest --once
   gpg --decrypt monday.backup.gpg | larder restore -")]
 pub struct RestoreArgs {
     /// The file, or `-` for standard input (which cannot be resumed).
@@ -92,6 +100,13 @@ pub struct RestoreArgs {
     /// Leave the cluster's revision as it is, even if it is below the backup's.
     #[arg(long)]
     pub lower_revision: bool,
+    /// Take the newest intact backup with keys in the directory FILE.
+    #[arg(long)]
+    pub newest: bool,
+    /// Do nothing if a restore with this flag has completed in this cluster. The cluster records
+    /// that as the empty keyspace larder-restored.
+    #[arg(long, conflicts_with = "prefix")]
+    pub once: bool,
     /// Start at the first key and ignore earlier progress.
     #[arg(long)]
     pub restart: bool,
@@ -123,12 +138,24 @@ impl FromStr for Selected {
 
 /// Runs `restore`.
 pub(crate) async fn run(
-    client: &Client,
+    scanner: &Scanner,
     printer: Printer,
-    args: RestoreArgs,
+    mut args: RestoreArgs,
 ) -> Result<(), Failure> {
+    let client = &scanner.client;
     if let Some(hint) = no_wildcard(args.prefix.as_bytes()) {
         printer.note(&hint);
+    }
+    if args.once && restore_once::is_done(client).await? {
+        printer.warn(&format!(
+            "nothing was restored, because the cluster has been restored already; larder keyspace \
+             drop {RESTORED_KEYSPACE} allows another restore"
+        ));
+        return Ok(());
+    }
+    if args.newest {
+        args.file = backup_list::newest(printer, &args.file)?;
+        printer.note(&format!("restoring {}", args.file.display()));
     }
     verify(printer, &args)?;
     let mut source = Source::open(&args.file)?;
@@ -163,9 +190,11 @@ pub(crate) async fn run(
         BulkOptions { replace: args.replace, evict: args.evict, ..BulkOptions::new(args.patience) };
     let mut restore = Restore {
         args: &args,
+        libraries: client.with_timeout(args.patience).keyspace(FUNCTIONS_KEYSPACE),
         targets,
         now,
-        bulk: Bulk::new(client, options),
+        bulk: Bulk::new(scanner, options),
+        metadata: RestoredMetadata::new(client, &head).await,
         expired: 0,
         skipped_bytes: 0,
         progress: InputProgress::new(printer, checkpoint, start),
@@ -174,10 +203,15 @@ pub(crate) async fn run(
     let written = restore.write_all(&mut source, start).await;
     let (counts, full) = (restore.counts(), restore.bulk.full().clone());
     restore.progress.end(&mut restore.bulk, written.is_ok() && full.is_empty());
+    client.set_restored_metadata(0);
     written?;
     let advice = restore.progress.advice();
     let summary = Summary { counts, refused: restore.progress.into_refused(), full };
     summary.print(printer, client.keyspaces().await?.header.revision)?;
+    // Another run would not help the refused keys, and would revive deleted ones.
+    if args.once && summary.full.is_empty() {
+        restore_once::record(client).await?;
+    }
     summary.conclude(advice)
 }
 
@@ -225,7 +259,7 @@ fn targets(head: &Head, selected: &[Selected]) -> Result<Vec<Option<Arc<str>>>, 
     }
     let target = |name: &&str| match selected.iter().find(|one| one.from == **name) {
         Some(one) => Some(one.to.as_str().into()),
-        None if selected.is_empty() => Some((*name).into()),
+        None if selected.is_empty() && *name != RESTORED_KEYSPACE => Some((*name).into()),
         None => None,
     };
     Ok(names.iter().map(target).collect())
@@ -256,12 +290,15 @@ async fn cluster_date_ms(client: &Client) -> Result<i64, Failure> {
 /// A restore that is writing keys.
 struct Restore<'a> {
     args: &'a RestoreArgs,
+    /// The client for the keyspace of the function libraries.
+    libraries: Client,
     /// The destination of each keyspace of the backup; `None` if it is not restored.
     targets: Vec<Option<Arc<str>>>,
     /// An instant, and the cluster's date at that instant in milliseconds since 1970. The pair
     /// converts the backup's expiry dates to instants.
     now: (Instant, i64),
     bulk: Bulk,
+    metadata: RestoredMetadata,
     /// Keys that had expired before they were sent.
     expired: u64,
     /// See [`SKIPPED_BYTES`].
@@ -282,8 +319,9 @@ impl Restore<'_> {
             };
             parts += 1;
             // For a backup, `lines` counts parts. An earlier run has written those up to `start`.
-            if parts > start.lines {
-                self.write_part(source, keys).await?;
+            let is_written = parts <= start.lines;
+            self.write_part(source, keys, is_written).await?;
+            if !is_written {
                 let read = Position { lines: parts, offset: source.at() };
                 self.progress.advance(&mut self.bulk, read);
             }
@@ -292,22 +330,36 @@ impl Restore<'_> {
         ended
     }
 
-    /// Writes the selected, unexpired keys of one part of the backup.
-    async fn write_part(&mut self, source: &Source, keys: Keys) -> Result<(), Failure> {
+    /// Writes the selected, unexpired keys of one part of the backup. If it `is_written`, only
+    /// counts its stream metadata.
+    async fn write_part(
+        &mut self,
+        source: &Source,
+        keys: Keys,
+        is_written: bool,
+    ) -> Result<(), Failure> {
         let Some(target) = self.targets.get(keys.keyspace).cloned() else {
             let why = "a part belongs to an unknown keyspace";
             return Err(source.broken(&BackupError::Damaged { at: source.at(), why }));
         };
         let Some(target) = target else { return Ok(()) };
         let unpacked = keys.read().map_err(|error| source.broken(&error))?;
+        let keyspace = keys.keyspace;
         drop(keys);
         for key in unpacked {
             let continues = matches!(key.value, BackupValue::Elements { continues: true, .. });
             let is_selected = key.key.starts_with(self.args.prefix.as_bytes());
+            if is_selected {
+                let counted = self.metadata.count(keyspace, &key, &mut self.bulk).await;
+                counted.map_err(|error| self.stopped(error))?;
+            }
+            if is_written {
+                continue;
+            }
             let bytes = length(&key);
             match is_selected.then(|| self.convert_key(key)).flatten() {
                 Some(key) => {
-                    let written = self.bulk.write(&target, key, continues).await;
+                    let written = self.write_key(&target, key, continues).await;
                     written.map_err(|error| self.stopped(error))?;
                 }
                 None => {
@@ -321,6 +373,20 @@ impl Restore<'_> {
             self.bulk.settle().await.map_err(|error| self.stopped(error))?;
         }
         Ok(())
+    }
+
+    async fn write_key(
+        &mut self,
+        target: &Arc<str>,
+        key: BulkKey,
+        continues: bool,
+    ) -> Result<(), ClientError> {
+        let (AnyValue::String(saved), FUNCTIONS_KEYSPACE) = (&key.value, &**target) else {
+            return self.bulk.write(target, key, continues).await;
+        };
+        let outcome =
+            restore_libraries::restore(&self.libraries, &key.key, saved, self.args.replace).await?;
+        self.bulk.count(target, KeyResult { size: size(&key.value), key: key.key, outcome }).await
     }
 
     /// The key as it is to be written; `None` if it has expired since the backup.

@@ -4,12 +4,16 @@
 //! In this file, `saved` is a keyspace of the backup, and `own` or `present` one of the cluster.
 //!
 //! That cluster may have any number of shards, also fewer than the backup's.
+//!
+//! A keyspace that was spread is spread again, because otherwise the keys of several shards would
+//! have to fit on one.
 
 use std::{cmp::Reverse, sync::Arc};
 
 use clap::ValueEnum;
 use tonic::Code;
 
+use super::restore_once::RESTORED_KEYSPACE;
 use crate::{
     backup::{Head, KeyspaceHead},
     client::{
@@ -224,7 +228,9 @@ fn differences(
         }
     }
     let has_all = whole && head.without_shards.is_empty() && head.of_node.is_none();
-    let is_saved = |name: &str| head.keyspaces.iter().any(|saved| saved.name == name);
+    let is_saved = |name: &str| {
+        name == RESTORED_KEYSPACE || head.keyspaces.iter().any(|saved| saved.name == name)
+    };
     for own in present.iter().filter(|own| has_all && own.cap_bytes > 0 && !is_saved(&own.name)) {
         lines.push(format!(
             "the keyspace {} is not in the backup, and reserves {} bytes of the total max memory",

@@ -13,11 +13,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tonic::Code;
 
 use super::{
-    bulk_key::{BulkKey, size},
+    bulk_key::{BulkKey, grown, size},
     capacity::{Capacity, feature_level},
+    scan_parts::Scanner,
 };
 use crate::{
-    client::{Applied, Client, ClientError, Consistency, ElementsType, Look, Part, Refusal},
+    client::{AnyValue, Applied, Client, ClientError, ElementsType, Look, Part, Refusal},
     state::ValueSize,
 };
 
@@ -29,6 +30,7 @@ const VALUES_IN_FLIGHT: usize = 2;
 /// What is known about the free memory of a keyspace.
 pub(super) struct Room {
     client: Client,
+    scanner: Scanner,
     keyspace: Arc<str>,
     may_evict: bool,
     /// The cluster's feature level, once it is known. It decides how bytes are counted.
@@ -42,9 +44,15 @@ pub(super) struct Room {
 
 impl Room {
     /// With `may_evict`, every write is admitted.
-    pub(super) fn new(client: &Client, keyspace: &Arc<str>, may_evict: bool) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        scanner: &Scanner,
+        keyspace: &Arc<str>,
+        may_evict: bool,
+    ) -> Self {
+        let scanner = scanner.keyspace(keyspace);
         let (client, keyspace) = (client.keyspace(keyspace), Arc::clone(keyspace));
-        Self { client, keyspace, may_evict, level: None, capacity: None, allowance: 0 }
+        Self { client, scanner, keyspace, may_evict, level: None, capacity: None, allowance: 0 }
     }
 
     /// Makes the next write ask the cluster.
@@ -83,10 +91,10 @@ impl Room {
             return Ok(vec![true; keys.len()]);
         }
         // The keyspace is nearly full, so find out how many bytes each write frees.
-        let client = &self.client;
+        let (client, scanner) = (&self.client, &self.scanner);
         let freed = sizes().map(|(key, bytes)| async move {
             match replace {
-                true => stored_bytes(client, key, level).await,
+                true => stored_bytes(scanner, key, level).await,
                 // A key that keeps its value needs no memory.
                 false => exists(client, key).await.map(|exists| if exists { bytes } else { 0 }),
             }
@@ -123,7 +131,7 @@ impl Room {
         let needed = size.counted(key, level);
         self.forget();
         Ok(!capacity.take(key, needed, 0)
-            && capacity.take(key, needed, stored_bytes(&self.client, key, level).await?))
+            && capacity.take(key, needed, stored_bytes(&self.scanner, key, level).await?))
     }
 
     /// Why a key would not fit even if the keyspace were empty; `None` if it would.
@@ -198,7 +206,13 @@ pub(super) async fn exists(client: &Client, key: &Bytes) -> Result<bool, ClientE
 }
 
 /// A lower bound of the counted bytes of a key's present value; 0 if it has none.
-async fn stored_bytes(client: &Client, key: &Bytes, level: u32) -> Result<u64, ClientError> {
-    let found = client.get_any(key.clone(), Consistency::default()).await?;
-    Ok(found.map_or(0, |found| size(&found.value).counted(key, level)))
+async fn stored_bytes(scanner: &Scanner, key: &Bytes, level: u32) -> Result<u64, ClientError> {
+    let (mut parts, mut total) = (scanner.parts_of(key), None);
+    while let Some(part) = parts.next().await? {
+        total = Some(match (total, &part.entry.value) {
+            (Some(total), AnyValue::Elements(kind, more)) => grown(total, *kind, more),
+            (_, value) => size(value),
+        });
+    }
+    Ok(total.map_or(0, |total| total.counted(key, level)))
 }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::small_frames::{FrameGate, GateLatch};
 use crate::{
-    admission::{ClientsTurn, Connection},
+    admission::{ClientWait, Connection},
     net::Stream,
 };
 
@@ -25,7 +25,7 @@ pub(super) struct Socket<'a> {
     gate: FrameGate,
     /// Set while a flush is pending: TLS has buffered data that the socket does not take. h2 counts
     /// that data as sent, so this guard records that the node still waits for the client.
-    unflushed: Option<ClientsTurn>,
+    unflushed: Option<ClientWait>,
 }
 
 impl<'a> Socket<'a> {

@@ -14,13 +14,12 @@
 //!   uses the wall clock, with its recorded offset from the replicated clock.
 //!
 //! # Not here
-//! How a leader combines the members' estimates (`clock`, `clock::bootstrap`).
+//! How a leader combines the members' estimates (`clock`, `first_timestamp`).
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use super::SlewedClock;
 use crate::{
-    raft::peers::Peers,
     store::ClockRecord,
     time::{Clock, UnixMillis},
 };
@@ -73,13 +72,13 @@ impl SlewedClock {
 }
 
 /// Keeps the record in the data directory `dir`. Runs until the task is aborted.
-pub async fn keep_clock(peers: Arc<Peers>, dir: PathBuf) {
+pub async fn keep_clock(clock: &SlewedClock, dir: PathBuf) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut last, mut failed) = (peers.clock().resumed().copied(), false);
+    let (mut last, mut failed) = (clock.resumed().copied(), false);
     loop {
         rounds.tick().await;
-        let Some(record) = peers.clock().new_record(last.as_ref()) else { continue };
+        let Some(record) = clock.new_record(last.as_ref()) else { continue };
         let dir = dir.clone();
         let written = tokio::task::spawn_blocking(move || record.write(&dir)).await;
         match written.unwrap_or(Ok(())) {

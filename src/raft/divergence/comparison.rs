@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 
-use crate::{error::NodeRef, proto::raft::Fingerprint, raft::node::Node, state::Machine};
+use crate::{error::NodeRef, proto::raft::Fingerprint, state::Machine};
 
 /// The number of recent entries whose state hashes are kept, in 64 KiB. A member that lags further
 /// is compared once it has caught up.
@@ -105,7 +105,7 @@ impl Comparison {
     }
 
     /// Notes a digest of this node's state.
-    pub(super) fn record_digest(&self, index: u64, value: u64) {
+    pub(crate) fn record_digest(&self, index: u64, value: u64) {
         self.own.lock().digest = Some(Fingerprint { index, value });
     }
 
@@ -140,25 +140,10 @@ impl Comparison {
     }
 
     /// The kind and index of a member's difference in `term`. If both kinds differ, the state hash.
-    fn difference(&self, term: u64, member: u64) -> Option<(FingerprintKind, u64)> {
+    pub(crate) fn difference(&self, term: u64, member: u64) -> Option<(FingerprintKind, u64)> {
         let found = self.differences.lock();
         let first = found.indexes.iter().find(|((id, _), _)| *id == member && found.term == term);
         first.map(|((_, kind), index)| (*kind, *index))
-    }
-}
-
-impl Node {
-    /// The members whose states differ from that of this node. Empty unless this node leads.
-    pub fn differing_members(&self) -> Vec<DifferingMember> {
-        if !self.is_leader() {
-            return Vec::new();
-        }
-        let (term, members) = (self.saved_term(), self.effective_membership());
-        let differing = members.nodes().filter_map(|(&id, peer)| {
-            let (kind, index) = self.state().comparison().difference(term, id)?;
-            Some(DifferingMember { node: NodeRef { id, name: peer.name.clone() }, kind, index })
-        });
-        differing.collect()
     }
 }
 

@@ -6,6 +6,10 @@
 //! how long no quorum has replied. If that is long, and a candidate asks for a pre-vote, the
 //! follower refuses the leader's frames and probes for the time of an election.
 //!
+//! A quorum that returns meanwhile may wait that long. openraft's `quorum_loss_probe_interval` is
+//! no alternative: it would silence the leader even without a candidate, and cancel the snapshot
+//! that a slow quorum needs.
+//!
 //! # Invariants
 //! - Refusing frames is the same as losing them, so no lease depends on this module.
 //! - Without a candidate, nothing is refused. A slow quorum thus keeps catching up.

@@ -1,6 +1,4 @@
-//! Who leads, failover, and transfers of leadership.
+//! Who leads, and whether the leader has a quorum.
 
-pub(super) mod failover;
 pub(super) mod lost_quorum;
-pub(super) mod transfer;
 pub(super) mod view;

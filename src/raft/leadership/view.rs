@@ -40,14 +40,13 @@ use crate::{
     error::{Error, NodeRef, Result},
     planted::{self, Bug},
     raft::{
+        lease_rules::{Leading, Lease, Sequence},
         peers::Peers,
+        quorum::Witness,
         reads::{
-            acks::{Witness, quorum_silence},
+            acks::quorum_silence,
             freshness::{Freshness, LeaderReport, quorum_age},
-            leases::{
-                grantor::Grantor,
-                rules::{Leading, Lease, Sequence},
-            },
+            leases::grantor::Grantor,
             local_clock::LocalClock,
             reader::{LEASE_PERCENT, LeaderReads, ReadIndex},
         },
@@ -120,7 +119,7 @@ impl LeadershipChanges {
 /// What a node knows of the leader, and the read guarantees that follow from it.
 pub struct LeaderView {
     reads: Arc<LeaderReads>,
-    /// Batches the reads, also those of other members, that this node confirms as the leader.
+    /// Collects the reads, also those of other members, that this node confirms as the leader.
     local_rounds: ReadIndex,
     peers: Arc<Peers>,
     freshness: Mutex<Freshness>,
@@ -288,6 +287,11 @@ impl LeaderView {
             "the read index {index} misses an entry that was committed before the read"
         );
         Ok(index)
+    }
+
+    /// The number of entries whose commit this node has announced to a member as the leader.
+    pub fn announced(&self) -> u64 {
+        self.reads.acks.announced()
     }
 
     /// The read index, if the lease, the witness, or being the only voter proves that this node

@@ -19,7 +19,7 @@ use crate::proto::raft::{
 };
 
 /// Runs the calls at the same time, and returns their results as they come.
-pub(super) fn answer(
+pub(crate) fn answer(
     service: impl Peer + Clone,
     calls: impl Stream<Item = Result<pb::Call, Status>>,
 ) -> impl Stream<Item = Result<pb::CallResult, Status>> {

@@ -18,13 +18,15 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::{
     Peers, TrafficClass,
     connection::{Connection, Streamed},
-    relay::Published,
+    membership_request::{self, MembershipRequest},
+    messages::MessageCall,
 };
 use crate::{
     context::WriteDeadline,
@@ -34,17 +36,11 @@ use crate::{
     proto::{Unary, raft as pb},
     raft::{
         convert,
-        leadership::view::LeaderView,
-        members::request::{self, MembershipRequest},
+        lease_rules::{Lease, Sequence},
         peers,
-        reads::{
-            acks::Witness,
-            leases::rules::{Lease, Sequence},
-        },
-        replication::{
-            leader_runs::{NumberedTxn, TxnResult},
-            network::check_sender,
-        },
+        quorum::Witness,
+        transactions::leader_runs::{NumberedTxn, TxnResult},
+        types::Metrics,
     },
     state::{self, Applied, WriteNumber},
 };
@@ -68,11 +64,11 @@ pub struct MemberClient<'a> {
     peers: &'a Peers,
     to: &'a NodeRef,
     /// Gives names to the Raft ids in answers; `None` before this node is a member.
-    members: Option<&'a LeaderView>,
+    members: Option<&'a Metrics>,
 }
 
 impl<'a> MemberClient<'a> {
-    pub(crate) fn new(peers: &'a Peers, to: &'a NodeRef, members: Option<&'a LeaderView>) -> Self {
+    pub(crate) fn new(peers: &'a Peers, to: &'a NodeRef, members: Option<&'a Metrics>) -> Self {
         Self { peers, to, members }
     }
 
@@ -99,8 +95,7 @@ impl<'a> MemberClient<'a> {
     /// Asks the member for its term.
     pub(crate) async fn term(&self, deadline: Instant) -> Result<Witness> {
         let answer = self.confirm(pb::TermRequest { header: self.header() }, deadline).await?;
-        check_sender(self.peers, self.to.id, answer.from)
-            .map_err(|error| Error::Unavailable(error.to_string()))?;
+        self.peers.check_answer(self.to.id, answer.from).map_err(Error::Unavailable)?;
         Ok(Witness { member: self.to.id, term: answer.term })
     }
 
@@ -120,8 +115,7 @@ impl<'a> MemberClient<'a> {
         let request =
             pb::ReadLeaseRequest { header: self.header(), boot_counter: boot, number, returns };
         let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
-        check_sender(self.peers, self.to.id, answer.from)
-            .map_err(|error| Error::Unavailable(error.to_string()))?;
+        self.peers.check_answer(self.to.id, answer.from).map_err(Error::Unavailable)?;
         Ok(answer.lease.map(|pb::Lease { term, index, membership, length_us }| Lease {
             term,
             index,
@@ -271,11 +265,12 @@ impl<'a> MemberClient<'a> {
         Ok(Page { events: events.iter().filter_map(read).collect(), next, more })
     }
 
-    /// Delivers messages to the subscribers on the member.
-    pub(crate) async fn publish(&self, messages: Vec<Published>, deadline: Instant) -> Result<()> {
-        let message = |Published { channel, message }| pb::Published { channel, message };
-        let messages = messages.into_iter().map(message).collect();
-        let request = pb::PublishRequest { header: self.header(), messages };
+    /// Sends Pub/Sub messages to the member.
+    ///
+    /// # Errors
+    /// `Unavailable` if it does not answer in time, or refuses a call for the leader.
+    pub async fn publish(&self, call: MessageCall, deadline: Instant) -> Result<()> {
+        let request = pb::PublishRequest { header: self.header(), ..call.into() };
         self.ask(TrafficClass::Publish, &request, deadline).await.map(drop)
     }
 
@@ -313,7 +308,7 @@ impl<'a> MemberClient<'a> {
     ) -> Result<pb::ChangeMemberResponse> {
         let request = pb::ChangeMemberRequest {
             header: self.header(),
-            change: Some(request::to_pb(request)),
+            change: Some(membership_request::to_pb(request)),
             newcomer_memory_limit_bytes: match request {
                 MembershipRequest::Join { memory_limit_bytes, .. } => *memory_limit_bytes,
                 _ => 0,
@@ -337,7 +332,8 @@ impl<'a> MemberClient<'a> {
     }
 
     fn node_ref(&self, id: u64) -> Option<NodeRef> {
-        self.members?.node_ref(id)
+        let metrics = self.members?.borrow_watched();
+        Some(NodeRef { id, name: metrics.membership_config.get_node(&id)?.name.clone() })
     }
 
     /// Sends a request and waits for the answer until the deadline.

@@ -15,7 +15,7 @@
 //!   other calls, and the stream would keep its buffer.
 //!
 //! # Not here
-//! Deadlines and the meaning of errors (`client`), and the receiving half (`service`).
+//! Deadlines and the meaning of errors (`client`), and the receiving half (`node::peer_port`).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -39,7 +39,7 @@ use crate::{
 /// The most unanswered calls on a stream. Further ones are calls of their own.
 pub(super) const MAX_CALLS: usize = 256;
 /// The header by which a node says that its stream takes writes.
-pub(super) const TAKES_WRITES: &str = "larder-takes-writes";
+pub(crate) const TAKES_WRITES: &str = "larder-takes-writes";
 threshold! {
     /// The most bytes of a write on the stream.
     const MAX_REQUEST_BYTES = 64 * 1024, at least 64;

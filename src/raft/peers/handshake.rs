@@ -6,6 +6,14 @@
 //! the sender, and the node that it is meant for. This module checks the header before anything
 //! else of a call is used.
 //!
+//! # Copies that go undetected
+//! The replicated state keeps each member's last boot counter, and a voter refuses a copy of a
+//! volume only if it knows a later boot. So a copy can still vote if:
+//! - it was made after the member's last boot;
+//! - the record of the later boot has not yet reached the voter; or
+//! - restarts raise the copy's boot counter above the member's before the copy learns of its
+//!   refusal.
+//!
 //! # Invariants
 //! - A node never answers calls for an earlier incarnation under its name. The receiver is named by
 //!   its Raft id, which is derived from the incarnation.

@@ -34,7 +34,7 @@ use super::KEEPALIVE;
 use crate::net::{CoalescingWriter, Connector, DialError, Stream};
 
 /// How long a packet may wait in the queues of the network before a bulk connection ends.
-pub(super) const MAX_DELAY: Duration = Duration::from_secs(5);
+pub(crate) const MAX_DELAY: Duration = Duration::from_secs(5);
 
 /// Opens the connections of one channel.
 pub(super) struct PeerConnector {

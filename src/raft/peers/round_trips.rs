@@ -10,6 +10,17 @@
 //! The leader times its heartbeats, and tells each member the result. Load delays most heartbeats,
 //! so only the fastest recent one counts.
 //!
+//! # On a slow network
+//! From a round trip of 1 ms on:
+//! - Log entries overlap. So do rounds of reads, which then probe all voters, and batches of
+//!   transactions.
+//! - Blocked clients pop together, in one message from their follower. Only one such message is in
+//!   flight, so the clients keep their order while the leader stays.
+//! - A pipeline travels once. Up to 16 reads in a row join the log entry of the writes beside them.
+//!   Up to 16 plain Redis commands before a read-modify-write command join its batch. As in a
+//!   script, their reads then count as neither hits nor misses. The keyspace's max memory applies
+//!   to the writes of one entry together.
+//!
 //! # Invariants
 //! - Only speed depends on these times.
 

@@ -35,19 +35,12 @@ use openraft_rt_tokio::TokioInstant;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
+use crate::planted::{self, Bug};
 use crate::{
+    raft::quorum::Witness,
     raft::types::TypeConfig,
     state::{has_quorum, is_majority},
 };
-
-/// A member's statement, made after a read began, that it has voted in no later term than `term`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Witness {
-    /// The member's Raft id.
-    pub member: u64,
-    /// The term on its disk.
-    pub term: u64,
-}
 
 /// The leader's record of acknowledgements: when it sent the latest message that each member has
 /// answered, and which commits it has announced.
@@ -157,7 +150,8 @@ impl Acks {
     fn last_acknowledged(&self, metrics: &RaftMetrics<TypeConfig>, applied: u64) -> Option<u64> {
         // Until a leader has applied an entry of its own term, it may miss writes that an earlier
         // leader acknowledged.
-        metrics.last_applied.as_ref().filter(|last| last.leader_id.term == metrics.current_term)?;
+        let is_own = |term| term == metrics.current_term || planted::has(Bug::EarlyReads);
+        metrics.last_applied.as_ref().filter(|last| is_own(last.leader_id.term))?;
         Some(applied.max(self.announced()).saturating_sub(1))
     }
 

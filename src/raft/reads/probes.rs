@@ -11,10 +11,12 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
 
-use super::acks::Witness;
 use crate::{
     error::NodeRef,
-    raft::peers::{Peers, client::MemberClient},
+    raft::{
+        peers::{Peers, client::MemberClient},
+        quorum::Witness,
+    },
 };
 
 /// How long a voter may take to answer, and the pause after it has failed to.

@@ -7,7 +7,7 @@
 //! round wait for the next one, and share it. A round that began before a read does not cover it.
 //! On a [slow network](crate::raft::RoundTrips), rounds overlap.
 //!
-//! [`ReadIndex`] batches the reads, and `LeaderReads` runs a round. A round tries three ways in
+//! [`ReadIndex`] collects the reads, and `LeaderReads` runs a round. A round tries three ways in
 //! turn: probes to the voters that were quickest last time, probes to all voters, and openraft's
 //! own round of heartbeats. After an election or an outage, it also waits until the replicated
 //! clock has caught up, so that no read sees expired keys.
@@ -29,6 +29,9 @@
 //! the voters from their promise; this node's own vote for another candidate; and a later term.
 //! `Acks` tracks the first two itself, because openraft's metrics show them late.
 //!
+//! A read under the lease also waits for every entry that the leader has reported as committed,
+//! because a follower may already have served that entry.
+//!
 //! # Not here
 //! Waiting until the index is applied, and the read itself (`service`).
 
@@ -45,28 +48,21 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{
-    acks::{Acks, Witness},
-    leases::grantor::Grantor,
-    overdue::Overdue,
-    probes::Probes,
-};
+use super::{acks::Acks, leases::grantor::Grantor, overdue::Overdue, probes::Probes};
 use crate::{
     admission::event_loop::gather_reads,
     error::{Error, NodeRef, Result},
     raft::{
         peers::Peers,
-        replication::window::Window,
+        quorum::{NO_QUORUM, Witness},
         storage::state_machine::{Raft, SharedState},
         types::{LogId, Metrics, leader_of},
+        window::Window,
     },
 };
 
 /// The part of openraft's lease that a leader uses, in percent.
 pub(crate) const LEASE_PERCENT: u64 = 90;
-/// Why a leader cannot answer.
-pub(crate) const NO_QUORUM: &str =
-    "the leader has no quorum; wait until a majority of the nodes is up and connected";
 /// The most reads that wait for a round.
 const MAX_WAITING: usize = 64 * 1024;
 /// After this time without a quorum's answers, a round tries the next of its three ways.
@@ -85,8 +81,8 @@ struct Waiting {
     reply: oneshot::Sender<Result<u64>>,
 }
 
-fn answer(batch: impl IntoIterator<Item = Waiting>, result: &Result<u64>) {
-    for waiting in batch {
+fn answer(reads: impl IntoIterator<Item = Waiting>, result: &Result<u64>) {
+    for waiting in reads {
         drop(waiting.reply.send(result.clone()));
     }
 }
@@ -102,20 +98,20 @@ impl ReadIndex {
     pub fn start(peers: Arc<Peers>, round: ReadIndexRound) -> Self {
         let (queue, mut waiting) = mpsc::channel::<Waiting>(MAX_WAITING);
         tokio::spawn(async move {
-            let (in_flight, mut batch) = (Window::default(), Vec::new());
-            while waiting.recv_many(&mut batch, MAX_WAITING).await > 0 {
+            let (in_flight, mut reads) = (Window::default(), Vec::new());
+            while waiting.recv_many(&mut reads, MAX_WAITING).await > 0 {
                 gather_reads().await;
-                batch.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(MAX_WAITING));
-                let deadline = batch.iter().map(|w| w.deadline).max().unwrap_or_else(Instant::now);
+                reads.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(MAX_WAITING));
+                let deadline = reads.iter().map(|w| w.deadline).max().unwrap_or_else(Instant::now);
                 let (result, overlap) = (round(deadline), peers.round_trips().overlap());
                 if overlap == 1 {
-                    answer(batch.drain(..), &result.await);
+                    answer(reads.drain(..), &result.await);
                     continue;
                 }
-                let slot = in_flight.enter(size_of_val(&batch[..]));
-                let batch = std::mem::take(&mut batch);
+                let slot = in_flight.enter(size_of_val(&reads[..]));
+                let reads = std::mem::take(&mut reads);
                 tokio::spawn(async move {
-                    answer(batch, &result.await);
+                    answer(reads, &result.await);
                     drop(slot);
                 });
                 // Wait until another round may be in flight.
@@ -195,7 +191,7 @@ impl LeaderReads {
     }
 
     /// Whether reads must wait for the first timestamp of the leader of `term`, because the
-    /// replicated clock stands still without a leader. `clock::bootstrap` proposes that timestamp
+    /// replicated clock stands still without a leader. `first_timestamp` proposes that timestamp
     /// if the node has no clock yet. Otherwise reads wait only if something has expired, and then
     /// the maintenance task proposes a tick.
     fn lacks_timestamp(&self, term: u64) -> bool {

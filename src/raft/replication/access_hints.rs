@@ -3,7 +3,8 @@
 //! # Purpose
 //! Reads do not go through the log, but eviction must choose the same keys on every node. So each
 //! node samples the keys that its reads touch. Followers send their hints with their answers to the
-//! leader, and the leader puts some of them into each entry's stamp.
+//! leader, and the leader puts some of them into each entry's stamp. While nobody writes, it
+//! proposes empty entries for the hints that would change something.
 //!
 //! # Invariants
 //! - Noting a hint needs no lock, allocation or loop. It writes nothing if the table has the hint.
@@ -19,8 +20,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The most hints in a stamp, and in a follower's frame.
 pub(crate) const MAX_ACCESS_HINTS: usize = 256;
-/// The number of slots: room for several frames of several followers until the next stamp. 32 KiB.
-const SLOTS: usize = 4096;
+/// The number of slots: room for a burst of reads while entries take its hints. 256 KiB.
+const SLOTS: usize = 32 * 1024;
+/// From this many hints on, an idle leader proposes an entry for them.
+const WORTH_AN_ENTRY: usize = MAX_ACCESS_HINTS / 4;
+/// The most stamps whose hints one call of [`AccessHints::sift`] checks.
+const SIFTED_STAMPS: usize = 8;
 const WORDS: usize = SLOTS / 64;
 /// An empty slot. No keyspace has this number.
 const EMPTY: u64 = u64::MAX;
@@ -55,6 +60,21 @@ impl AccessHints {
             self.slots[at].store(hint, Ordering::Relaxed);
             self.filled[at / 64].fetch_or(1 << (at % 64), Ordering::Release);
         }
+    }
+
+    /// Drops some hints that are no news. Returns whether so many others wait that they are worth
+    /// an entry of their own.
+    pub fn sift(&self, is_news: impl Fn(u64) -> bool) -> bool {
+        let mut news = Vec::new();
+        for _ in 0..SIFTED_STAMPS {
+            let taken = self.take();
+            news.extend(taken.iter().filter(|hint| is_news(**hint)));
+            if taken.is_empty() || news.len() >= WORTH_AN_ENTRY {
+                break;
+            }
+        }
+        news.iter().for_each(|hint| self.note(*hint));
+        news.len() >= WORTH_AN_ENTRY
     }
 
     /// Takes up to [`MAX_ACCESS_HINTS`] hints. They are sorted, so that apply finds neighbouring
@@ -131,6 +151,15 @@ mod tests {
         }
         assert!(all.is_subset(&flood));
         assert!(all.len() > SLOTS / 2 && all.len() <= SLOTS, "{}", all.len());
+    }
+
+    #[test]
+    fn reads_of_known_keys_are_worth_no_entry() {
+        let hints = AccessHints::new();
+        (0..1000).for_each(|order| hints.note(hint(0, order)));
+        assert!(hints.sift(|_| true));
+        assert!(!hints.sift(|hint| hint == 7));
+        assert_eq!(hints.take(), [7]);
     }
 
     #[test]

@@ -19,7 +19,7 @@
 //! - openraft sees an acknowledgement only once every holder of a read lease has the entry.
 //!
 //! # Not here
-//! The receiving half (`peers::service`), and all calls that are not part of Raft
+//! The receiving half (`node::peer_port`), and all calls that are not part of Raft
 //! (`peers::client`).
 
 use std::{
@@ -61,10 +61,7 @@ use crate::{
     proto::raft::{self as pb, peer_client::PeerClient},
     raft::{
         convert,
-        peers::{
-            Peers, TrafficClass,
-            handshake::{MemberCapabilities, NodeIdentity},
-        },
+        peers::{Peers, TrafficClass, handshake::MemberCapabilities},
         reads::{
             acks::{Acks, Unanswered, quorum_silence},
             freshness::quorum_age,
@@ -280,26 +277,6 @@ fn malformed_reply(error: &convert::Malformed) -> RpcError {
     RPCError::Network(NetworkError::new(error))
 }
 
-/// Checks that an answer comes from the incarnation that was asked, and from its latest start. Only
-/// then a vote or an acknowledgement counts: a copy of the member's data directory may run at its
-/// address.
-pub(crate) fn check_sender(
-    peers: &Peers,
-    target: u64,
-    from: Option<pb::Identity>,
-) -> Result<(), RpcError> {
-    let from = from.ok_or_else(|| unreachable("the answer has no sender"))?;
-    let checked =
-        NodeIdentity::try_from(from).and_then(|from| peers.boots().answered(target, &from));
-    checked.map_err(|refusal| {
-        tracing::warn!(
-            reason = refusal.reason(),
-            "ignored an answer from the wrong node: {refusal}"
-        );
-        unreachable(refusal)
-    })
-}
-
 /// Ends a stream after its first error. openraft reads a closed stream to its end, and no reply may
 /// count after a wrong sender or a malformed reply.
 fn end_after_error(mut answers: Answers) -> Answers {
@@ -394,7 +371,7 @@ impl PeerNetwork {
         let answers = answers.map(move |answer| {
             let mut answer = answer.map_err(|status| refused(&context.peers, &name, &status))?;
             if std::mem::take(&mut first) {
-                check_sender(&context.peers, target, answer.from.take())?;
+                context.peers.check_answer(target, answer.from.take()).map_err(unreachable)?;
                 let capabilities = MemberCapabilities {
                     feature_level: answer.feature_level,
                     memory_limit_bytes: answer.memory_limit_bytes,
@@ -535,7 +512,7 @@ impl PeerNetwork {
         &self,
         mut answer: pb::VoteResponse,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        check_sender(&self.context.peers, self.target, answer.from.take())?;
+        self.context.peers.check_answer(self.target, answer.from.take()).map_err(unreachable)?;
         convert::vote_response_from_pb(answer).map_err(|e| malformed_reply(&e))
     }
 
@@ -696,7 +673,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             unreachable(format!("{:?}: {}", status.code(), status.message()))
         })?;
         let answer = answer.into_inner();
-        check_sender(peers, self.target, answer.from)
+        peers
+            .check_answer(self.target, answer.from)
+            .map_err(unreachable)
             .map_err(|error| unreachable(error.to_string()))?;
         let vote = convert::vote_from_pb(answer.vote)
             .map_err(|e| StreamingError::Network(NetworkError::new(&e)))?;
@@ -791,8 +770,8 @@ mod tests {
     use crate::{
         net::TableResolver,
         raft::{
+            lease_rules::{Leading, Sequence},
             peers::LocalNode,
-            reads::leases::rules::{Leading, Sequence},
         },
         time::{Clock, SystemClock},
     };

@@ -16,13 +16,11 @@ use tokio::{
     time::Instant,
 };
 
-use super::{
-    key_locks::KeyLocks,
-    proposer::{DispatchState, MAX_QUEUED},
-};
+use super::proposer::{DispatchState, MAX_QUEUED};
 use crate::{
     error::Result,
     observe::{Parents, StepSpans},
+    raft::transactions::key_locks::KeyLocks,
     state::{Applied, MAX_BATCH_BYTES},
     threshold,
 };

@@ -11,7 +11,7 @@
 //! starts once the previous one is on this node's disk. Before an entry, a batch of transactions
 //! may take a [turn](super::turns).
 //!
-//! An entry needs a stamp, so a new leader first waits for its clock (`clock::bootstrap`). A *tick*
+//! An entry needs a stamp, so a new leader first waits for its clock (`first_timestamp`). A *tick*
 //! is an entry without commands. It advances the replicated clock while something is due and no
 //! client writes.
 //!
@@ -56,10 +56,8 @@ use tokio::{
 use super::{
     access_hints::AccessHints,
     arrivals::Arrivals,
-    key_locks::KeyLocks,
     proposal_queue::{Priority, Queue, Queued},
     turns::{self, TurnRequests, Turns},
-    window::{Slot, Window},
 };
 use crate::{
     admission::event_loop::gather_writes,
@@ -70,9 +68,11 @@ use crate::{
     raft::{
         options::Options,
         peers::Peers,
-        reads::reader::NO_QUORUM,
+        quorum::NO_QUORUM,
         storage::state_machine::Raft,
+        transactions::key_locks::KeyLocks,
         types::{Metrics, Outcomes, Proposal, Reply, TypeConfig, leader_in, leader_of},
+        window::{Slot, Window},
     },
     state::{self, Applied, Stamp},
     time::UnixMillis,

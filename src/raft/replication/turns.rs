@@ -83,7 +83,7 @@ mod tests {
                 let first = requests.next().await.unwrap();
                 requests.grant(first).await;
             };
-            let batch = async { Some(turns.take().await.unwrap()).filter(|_| is_kept) };
+            let batch = async { is_kept.then_some(turns.take().await.unwrap()) };
             tokio::join!(batch, proposer);
             assert_eq!(begun.elapsed(), lasts);
         }

@@ -25,8 +25,8 @@ use crate::{
     raft::{
         convert,
         milestones::Milestone,
-        replication::window::Window,
         types::{Entry, LogId, Proposal, TypeConfig, Vote},
+        window::Window,
     },
     store::{Log, Record},
     threshold,
@@ -69,7 +69,7 @@ impl LogStorage {
 
 /// Reads the commands of committed entries just before they are applied, one slice at a time.
 ///
-/// openraft collects each batch of committed entries in memory, and prefetches 1024 more entries of
+/// openraft collects each range of committed entries in memory, and prefetches 1024 more entries of
 /// any size. The backlog of a follower may exceed its memory. So openraft gets these entries
 /// without their commands.
 pub(super) struct PayloadReader<'a> {

@@ -1,8 +1,6 @@
 //! openraft's log and state machine, on the store and the state.
 
-pub(super) mod disk_admission;
 pub(super) mod freeing;
-pub(super) mod full_disk;
 pub(super) mod gaps;
 pub(super) mod log;
 pub(super) mod oversized;

@@ -5,6 +5,10 @@
 //! the leader may have acknowledged them. Writes that this log lacks follow its last committed
 //! entry, and were acknowledged after that entry's timestamp. So the state is complete until that
 //! time (`complete_until`).
+//!
+//! The replay has its own reader, because opening a log repairs it. It covers one shard, because
+//! shards have no common point in time. To stop before a revision, it applies only the first
+//! commands of an entry, because group commit joins unrelated writes.
 
 use std::path::Path;
 

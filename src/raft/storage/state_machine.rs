@@ -47,11 +47,11 @@ use crate::{
         divergence::{comparison::Comparison, digest::DigestRequest},
         milestones::Milestone,
         peers::{GROUP, Peers},
-        replication::{
+        transactions::{
+            committed_messages::CommittedMessages,
             kept_outcomes::{Forwarded, KeptOutcomes},
             key_locks::{KeyLocks, RetryableTxn},
             own_writes::OwnWrites,
-            pieces::memory_to_keep,
         },
         types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig},
     },
@@ -85,6 +85,7 @@ pub struct SharedState {
     released: watch::Sender<u64>,
     own_writes: Arc<OwnWrites>,
     kept_outcomes: KeptOutcomes,
+    committed_messages: CommittedMessages,
     key_locks: Arc<KeyLocks>,
     freeing: Freeing,
     /// The size of the entries that were applied since this node started.
@@ -113,6 +114,7 @@ impl SharedState {
             released,
             own_writes,
             kept_outcomes: KeptOutcomes::default(),
+            committed_messages: CommittedMessages::default(),
             key_locks,
             freeing,
             applied_bytes,
@@ -162,6 +164,11 @@ impl SharedState {
     /// The outcomes of writes that other shards have forwarded, kept in case a reply is lost.
     pub fn kept_outcomes(&self) -> &KeptOutcomes {
         &self.kept_outcomes
+    }
+
+    /// The Pub/Sub messages of transactions that no leader has relayed yet.
+    pub fn committed_messages(&self) -> &CommittedMessages {
+        &self.committed_messages
     }
 
     /// The keys that the leader holds for transactions.
@@ -393,7 +400,7 @@ impl StateMachine {
         let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
         memory::return_free_pages();
-        let (outcomes, clock, released, garbage) = {
+        let (outcomes, clock, released, garbage, messages) = {
             let mut machine = self.shared.write();
             let before = cfg!(debug_assertions).then(|| Progress::of(&machine));
             let begun = Instant::now();
@@ -405,7 +412,7 @@ impl StateMachine {
             let (released, garbage) = (machine.take_released(), machine.take_garbage());
             self.shared.comparison.applied(&machine);
             self.shared.digest_request.applied(&machine);
-            (outcomes, machine.clock(), released, garbage)
+            (outcomes, machine.clock(), released, garbage, machine.take_messages())
         };
         if let Some(late) = late {
             late.assert_refused(&outcomes);
@@ -413,6 +420,11 @@ impl StateMachine {
         to_keep.into_iter().for_each(memory::promise);
         self.shared.free(garbage);
         self.shared.release(released);
+        // Before `publish`: a plain message that waits for this entry must find its messages.
+        for (revision, messages) in messages {
+            let age = if leads { Duration::ZERO } else { self.age_of(clock) };
+            self.shared.committed_messages.add(revision, &messages, leads.then_some(term), age);
+        }
         self.shared.publish(&log_id);
         // After `publish`: a read that waits for the clock or for the stamped term must then find
         // the entry's index as applied.
@@ -422,12 +434,22 @@ impl StateMachine {
         }
         // Clients get their outcomes after `publish` too, because reads under a lease rely on the
         // published index to cover every acknowledged write.
+        let begins_term = self.shared.own_writes.term_from(0) < term;
         self.shared.own_writes.applied(term, own_writes, &outcomes);
+        if begins_term {
+            self.shared.committed_messages.begin_term();
+        }
         let at = state::LogPosition { term, index: log_id.index };
         let value_limit = || self.shared.read().value_limit();
         self.shared.kept_outcomes.applied(at, forwarded, &outcomes, value_limit);
         self.shared.key_locks.applied(dependent, &outcomes);
         Outcomes(outcomes)
+    }
+
+    /// How long ago the replicated clock showed this time. For ever, if this node cannot tell.
+    fn age_of(&self, time: UnixMillis) -> Duration {
+        let age = |now: UnixMillis| Duration::from_millis((now.0 - time.0).max(0) as u64);
+        self.snapshots.peers.clock().estimate().map_or(Duration::MAX, age)
     }
 }
 
@@ -901,6 +923,16 @@ impl SharedState {
         Change::decode(entry).unwrap().apply(&mut self.write());
         self.applied.send_replace(count);
     }
+}
+
+/// How much memory the node must keep free after an entry with these commands; `None` if that does
+/// not change. A follower cannot refuse a write, so its own clients must give way in time.
+fn memory_to_keep(commands: &[Command]) -> Option<u64> {
+    commands.iter().rev().find_map(|command| match command.operation {
+        Operation::Piece { memory, .. } => Some(memory),
+        Operation::Assemble { .. } => Some(0),
+        _ => None,
+    })
 }
 
 #[cfg(test)]

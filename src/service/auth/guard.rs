@@ -143,6 +143,12 @@ impl Guard {
         Some((self.access.name(role), address))
     }
 
+    /// The role and address that have got a lock or a fill lease through this node.
+    pub fn claimant(&self, token: u64) -> Option<(String, IpAddr)> {
+        let (role, address) = self.tables.claimant(token)?;
+        Some((self.access.name(role), address))
+    }
+
     /// Checks that the role has any right in a keyspace.
     fn check_name(&self, name: &str, ctx: Ctx) -> Result<()> {
         if self.access.sees(ctx.role, name) {

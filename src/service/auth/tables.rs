@@ -152,6 +152,11 @@ impl Tables {
     pub(crate) fn opener(&self, session: u64) -> Option<(RoleId, IpAddr)> {
         self.sessions.shares.owner(session).map(|owner| (owner.role, owner.address))
     }
+
+    /// The same for the claim with this token.
+    pub(crate) fn claimant(&self, token: u64) -> Option<(RoleId, IpAddr)> {
+        self.claims.shares.owner(token).map(|owner| (owner.role, owner.address))
+    }
 }
 
 impl Table {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     error::{Error, Rejection, Result},
     proto::link::{RedisAnswer, RedisCommand, call::Request},
     service::{Consistency, Ctx, Frontend, KeyspaceName, Owner, Repeat, Router, wrong_answer},
@@ -60,7 +60,7 @@ impl Frontend {
         Owner(shard): Owner,
         command: RedisCommand,
         writes: bool,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<Option<RedisAnswer>> {
         let mut request = Request::Redis(command);

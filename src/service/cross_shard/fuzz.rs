@@ -95,7 +95,7 @@ fn compare<M: Message + Default + PartialEq + std::fmt::Debug>(
 
 fn calls() -> Vec<Vec<u8>> {
     let key = Bytes::from_static(b"key");
-    let words = pb::Words { from: 1, words: vec![key.clone(); 2] };
+    let words = pb::Words { tags: Bytes::new(), from: 1, words: vec![key.clone(); 2] };
     let get = encode_txn_operation(&TxnOperation::Get(key.clone()));
     let read = pb::Read {
         keyspace: "jobs".into(),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
-    admission::{WorkBudget, budget, offload},
+    admission::{WorkQuota, offload, quota},
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
     service::{
@@ -157,7 +157,7 @@ fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
 fn object_bytes(reads: &[&AtomicRead], done: &BatchResult) -> usize {
     let of_read = |(read, result): (&&AtomicRead, &Completed)| {
         let queries = read.keys().iter().filter_map(|(_, query, _)| query.as_ref());
-        let each = queries.map(|query| budget::object_bytes(query.value_type)).max();
+        let each = queries.map(|query| quota::object_bytes(query.value_type)).max();
         each.unwrap_or(0) * result.items()
     };
     reads.iter().zip(&done.results).map(of_read).sum()
@@ -172,7 +172,7 @@ impl Frontend {
         of: ReadScope<'_>,
         reads: &[&AtomicRead],
         ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<Option<BatchResult>> {
         let begun = Instant::now();
@@ -198,7 +198,7 @@ impl Frontend {
         of: ReadScope<'_>,
         reads: &[&AtomicRead],
         ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<Option<BatchResult>> {
         let mut keys = Vec::new();
@@ -243,7 +243,7 @@ impl Frontend {
         ReadScope { keyspace, consistency }: ReadScope<'_>,
         reads: &[&AtomicRead],
         ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<Option<BatchResult>> {
         let begun = Instant::now();

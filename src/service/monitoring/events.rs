@@ -27,8 +27,8 @@ use crate::{
 
 /// How often members are polled for new events.
 const ROUND: Duration = Duration::from_millis(500);
-/// The most events in a [`Batch`].
-const BATCH_EVENTS: usize = 256;
+/// The most events in a [`Chunk`].
+const CHUNK_EVENTS: usize = 256;
 
 /// Selects events.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +45,7 @@ pub struct EventQuery {
 
 /// A part of the merged events.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Batch {
+pub struct Chunk {
     /// The events, ordered by time.
     pub events: Vec<Event>,
     /// Members that have stopped answering, with the error.
@@ -79,7 +79,7 @@ impl MergedEvents {
     }
 
     /// The next events. `None` at the end, which a query that follows new events never reaches.
-    pub async fn next(&mut self) -> Option<Batch> {
+    pub async fn next(&mut self) -> Option<Chunk> {
         loop {
             if self.rounds.is_none() {
                 let mut rounds = tokio::time::interval(ROUND);
@@ -90,7 +90,7 @@ impl MergedEvents {
             let unanswered = self.refill().await;
             let events = self.take();
             if !events.is_empty() || !unanswered.is_empty() {
-                return Some(Batch { events, unanswered });
+                return Some(Chunk { events, unanswered });
             }
             if !self.query.follow {
                 return None;
@@ -150,7 +150,7 @@ impl MergedEvents {
     /// Takes the oldest events, until a member's next page is needed.
     fn take(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
-        while events.len() < BATCH_EVENTS {
+        while events.len() < CHUNK_EVENTS {
             if self.sources.values().any(|source| source.due && source.ready.is_empty()) {
                 break;
             }

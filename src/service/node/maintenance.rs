@@ -69,26 +69,31 @@ pub async fn evict_old_entries(node: Arc<Node>) {
 }
 
 /// Advances the replicated clock on the leader while something is due: an expired key or session, a
-/// lowered cap, or a dropped keyspace. Runs until the task is aborted.
+/// lowered cap, a dropped keyspace, or access hints. Runs until the task is aborted.
 ///
 /// Every entry carries the time, so this proposes an empty entry only if there are no writes. While
 /// nothing is due the leader writes nothing.
 pub async fn advance_clock(node: Arc<Node>) {
+    let mut has_hints = false;
     loop {
         let is_behind = {
             let state = node.state().read();
             state.is_due(state.clock())
         };
-        let round = if is_behind { QUICK_ROUND } else { ROUND };
+        let round = if is_behind || has_hints { QUICK_ROUND } else { ROUND };
         tokio::time::sleep(round).await;
         node.leader_view().check_quorum();
         // A tick removes data, so it may use the same space as a deletion.
         let pause = if node.log().space().allows_removals() { round } else { LOW_DISK_TICK };
         if !node.is_leader() || node.proposed_nothing_for() < pause {
+            // The last tick may have begun late. Writes take the hints themselves.
+            has_hints &= node.is_leader() && node.proposed_nothing_for() >= pause / 2;
             continue;
         }
         let now = node.clock_estimate();
-        if node.state().read().is_due(now) {
+        let state = node.state().read();
+        has_hints = !node.refuses_writes() && node.access_hints().sift(|hint| state.is_news(hint));
+        if has_hints || state.is_due(now) {
             node.propose_empty();
         }
     }

@@ -25,11 +25,10 @@ use crate::{
     history::{Kind, Page, Position},
     memory::{self, Level},
     observe::Figures,
-    planted::{self, Bug},
     raft::{MembershipRequest, Node, PeerHost, Peers, StateDigest, handshake, replay},
     service::{
         Administration, AnswerRedis, ClusterView, Ctx, Deliver, FrozenState, Member, Messaging,
-        PlacementDriver, Published, ReadCounts, ReadinessCheck, Recovered, Router, RunTxns,
+        PlacementDriver, PubSub, Published, ReadCounts, ReadinessCheck, Recovered, Router, RunTxns,
         Scratch, Status, operations::backup::no_room_for_copy,
     },
     state::{KeyspaceInfo, highest_level},
@@ -68,6 +67,7 @@ pub struct NodeView {
     recoveries: mpsc::Sender<RecoveryRequest>,
     router: Arc<Router>,
     placement: Arc<PlacementDriver>,
+    pubsub: Arc<PubSub>,
     /// Whether the node has applied every committed entry once.
     caught_up: AtomicBool,
     stopping: AtomicBool,
@@ -87,6 +87,7 @@ impl NodeView {
         heartbeat: Heartbeat,
     ) -> Arc<Self> {
         Arc::new(Self {
+            pubsub: PubSub::new(Arc::clone(&host), Arc::clone(placement.router())),
             host,
             peers,
             waiting_for,
@@ -98,6 +99,11 @@ impl NodeView {
             stopping: AtomicBool::new(false),
             heartbeat,
         })
+    }
+
+    /// The node's part of Pub/Sub.
+    pub fn pubsub(&self) -> &Arc<PubSub> {
+        &self.pubsub
     }
 
     /// Makes the node not ready, for good.
@@ -174,7 +180,11 @@ impl ClusterView for NodeView {
             memory_limit_bytes: me.memory_limit_bytes,
             incarnation: me.incarnation.to_string(),
             boot_counter: me.boot_counter,
-            disk_bytes: node.map_or(0, |node| node.log().disk_bytes()),
+            disk_bytes: node
+                .map_or(0, |node| node.log().disk_bytes() + node.log().space().snapshot_bytes()),
+            disk_free_bytes: node.map_or(0, |node| node.log().space().unused_bytes()),
+            disk_headroom_bytes: node.map_or(0, |node| node.log().headroom()),
+            disk_refusals: node.map_or(0, |node| node.disk_refusals()),
             disk_hung_ms: node
                 .and_then(|node| node.log().hung_for())
                 .map_or(0, |hung| hung.as_millis() as u64),
@@ -332,20 +342,28 @@ impl ClusterView for NodeView {
 
 #[async_trait]
 impl Messaging for NodeView {
-    async fn publish(&self, published: &Published) {
-        if let Some(node) = self.host.node() {
-            node.relay(published).await;
-            if planted::has(Bug::RelayedTwice) {
-                node.relay(published).await;
-            }
-        }
-        if self.router.are_several() {
-            self.router.publish(published).await;
-        }
+    async fn publish(&self, messages: Vec<Published>, awaits_delivery: bool) {
+        self.pubsub.publish(messages, awaits_delivery).await;
+    }
+
+    fn log_source(&self) -> Option<u64> {
+        self.pubsub.log_source()
+    }
+
+    async fn publish_deferred(&self, revision: u64, messages: Vec<Published>) {
+        self.pubsub.publish_deferred(revision, messages).await;
+    }
+
+    async fn committed_messages(&self, source: u64, revision: u64, awaits_delivery: bool) {
+        self.pubsub.committed_messages(source, revision, awaits_delivery).await;
+    }
+
+    async fn await_earlier_messages(&self) {
+        self.pubsub.await_earlier_messages().await;
     }
 
     fn on_published(&self, deliver: Deliver) {
-        self.host.on_published(deliver);
+        self.pubsub.on_published(deliver);
     }
 
     async fn ask_redis(

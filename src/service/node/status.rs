@@ -42,6 +42,12 @@ pub struct Status {
     pub boot_counter: u64,
     /// Bytes of log and snapshots on disk.
     pub disk_bytes: u64,
+    /// Free bytes on the disk.
+    pub disk_free_bytes: u64,
+    /// Those of them that log and snapshots may take before writes are refused.
+    pub disk_headroom_bytes: u64,
+    /// How many writes this node has refused because disks were full.
+    pub disk_refusals: u64,
     /// For how many milliseconds the disk has not answered; 0 while it works.
     pub disk_hung_ms: u64,
     /// Every write that was acknowledged longer ago is applied here. `None` if unknown.

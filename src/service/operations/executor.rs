@@ -6,7 +6,7 @@
 //!
 //! A group may return fewer results than it has requests. The other requests are *deferred*: they
 //! come back as new groups, which the caller executes next. That happens if the reply has no room
-//! for more values, if a read must wait for its work budget, or if a command was refused as a whole
+//! for more values, if a read must wait for its work quota, or if a command was refused as a whole
 //! and its operations may succeed in smaller groups.
 //!
 //! A *Take* is a pop from a collection.
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{BatchItem, Operations, RequestBatch, Writes};
 use crate::{
-    admission::{Presence, WorkBudget, WorkPool},
+    admission::{Presence, WorkPool, WorkQuota},
     error::{Error, Rejection, Result},
     raft::is_disk_full,
     service::{
@@ -63,7 +63,7 @@ pub struct BatchResult {
     /// In the order of the requests, without the deferred ones.
     pub results: Vec<Completed>,
     /// Groups that are still to be executed, for the remaining requests: see [`Overflow::Defer`],
-    /// and [`WorkBudget::must_wait`].
+    /// and [`WorkQuota::must_wait`].
     pub deferred: VecDeque<RequestBatch>,
     /// If the requests went to several shards: for each request, the revision of its shard, also
     /// for deferred writes. `revision` is then the highest.
@@ -111,7 +111,7 @@ impl Frontend {
     /// `value_bytes` is how many bytes of values the answer may still have. The values returned
     /// are subtracted. A write always returns its values, even if they exceed the limit.
     ///
-    /// If `work` [must wait](WorkBudget::must_wait) afterwards, the first deferred read is a long
+    /// If `work` [must wait](WorkQuota::must_wait) afterwards, the first deferred read is a long
     /// one.
     ///
     /// # Errors
@@ -122,7 +122,7 @@ impl Frontend {
         group: RequestBatch,
         value_bytes: &mut usize,
         overflow: Overflow,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         if self.sharded().is_none() {
@@ -137,7 +137,7 @@ impl Frontend {
         group: RequestBatch,
         value_bytes: &mut usize,
         overflow: Overflow,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let RequestBatch { keyspace, operations } = group;
@@ -171,7 +171,7 @@ impl Frontend {
     }
 
     /// As `execute`, but checks the hash slots of writes first. If the first read is a long
-    /// request, waits for its work budget, and runs it in a task of its own.
+    /// request, waits for its work quota, and runs it in a task of its own.
     ///
     /// # Errors
     /// As [`Self::execute`], `CrossSlot`, and if the node has too much other work.
@@ -180,7 +180,7 @@ impl Frontend {
         group: RequestBatch,
         value_bytes: &mut usize,
         overflow: Overflow,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         if let Operations::Writes(writes) = &group.operations
@@ -484,7 +484,7 @@ impl Frontend {
             let keyspace = group.keyspace.clone();
             let is_spread = || self.partition_map(&keyspace).is_some();
             let ctx = ctx.remaining(begun);
-            let (overflow, work) = (Overflow::Refuse, &mut WorkBudget::new(pool));
+            let (overflow, work) = (Overflow::Refuse, &mut WorkQuota::new(pool));
             match self.execute_in_turn(group, &mut value_bytes, overflow, work, ctx).await {
                 Ok(done) => {
                     // A shard may have applied writes whose results come later.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::{task::yield_now, time::Instant};
 
 use crate::{
-    admission::{WorkBudget, budget},
+    admission::{WorkQuota, quota},
     error::{Error, Rejection, Result},
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
@@ -72,7 +72,7 @@ impl Frontend {
         of: ReadScope<'_>,
         reads: &[&AtomicRead],
         (value_bytes, overflow): Room<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let (begun, mut left) = (Instant::now(), ctx);
@@ -94,7 +94,7 @@ impl Frontend {
         ReadScope { keyspace, consistency }: ReadScope<'_>,
         reads: &[&AtomicRead],
         room: Room<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let count = reads.iter().map(|read| read.keys().len()).sum();
@@ -117,7 +117,7 @@ impl Frontend {
         consistency: Consistency,
         reads: &[&AtomicRead],
         room: Room<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         if !self.cache.permissions().allows_all(ctx) {
@@ -213,7 +213,7 @@ impl GroupReader {
     fn one(&mut self, index: usize, (key, look, part): &KeyRead) -> Option<Completed> {
         let (found, elements) = match &mut self.source {
             ReadSource::Query(values, elements) => (values[index].take(), elements.remove(&index)),
-            ReadSource::View(view) => match budget::step(1) {
+            ReadSource::View(view) => match quota::step(1) {
                 Ok(()) => view.get_with_elements(key),
                 Err(error) => return self.completed(Err(error)),
             },
@@ -237,9 +237,9 @@ impl GroupReader {
             }
             None if elements.is_none() || *part != ValuePart::Whole => Ok(part.of(found)),
             // A hash with elements is copied into one value.
-            None => budget::check().and_then(|()| {
+            None => quota::check().and_then(|()| {
                 let whole = found.map(|found| found.whole(elements.as_ref()));
-                budget::keep().map(|()| Outcome::Got(whole))
+                quota::keep().map(|()| Outcome::Got(whole))
             }),
         };
         let mut done = self.completed(outcome)?;
@@ -278,20 +278,20 @@ impl GroupReader {
             if bytes > MAX_ATOMIC_READ_BYTES {
                 return self.completed(Err(read_too_large()));
             }
-            // Once the room is used up, only the budget limits the time of this loop.
+            // Once the room is used up, only the quota limits the time of this loop.
             if self.tally.room == 0
-                && let Err(error) = budget::check()
+                && let Err(error) = quota::check()
             {
                 return self.completed(Err(error));
             }
         }
-        let fits = if self.tally.room == 0 { budget::check_shared_reply(shared) } else { Ok(()) };
+        let fits = if self.tally.room == 0 { quota::check_shared_reply(shared) } else { Ok(()) };
         self.completed(fits.map(|()| Outcome::Txn { succeeded: true, results }))
     }
 
     /// The result for an outcome. `None` if the read has failed and the request must restart.
     fn completed(&self, outcome: Result<Outcome>) -> Option<Completed> {
-        let is_deferred = outcome.is_err() && budget::must_wait();
+        let is_deferred = outcome.is_err() && quota::must_wait();
         (!is_deferred).then_some(Completed { outcome, ttl_clock: self.ttl_clock })
     }
 }
@@ -305,8 +305,8 @@ fn read_elements(
     elements: Option<Elements>,
 ) -> Result<Outcome> {
     // The cost counts each element twice.
-    budget::check_reply(|| room.unwrap_or(usize::MAX).min(cost.bytes / 2))?;
-    let result = budget::pick(look.value_type, cost, MAX_LOOK_BYTES, |most_bytes| {
+    quota::check_reply(|| room.unwrap_or(usize::MAX).min(cost.bytes / 2))?;
+    let result = quota::pick(look.value_type, cost, MAX_LOOK_BYTES, |most_bytes| {
         Ok(match (&found, &elements) {
             (Some(found), None) if found.value_type == ValueType::Hash => {
                 look.answer_packed(&found.value, most_bytes)
@@ -315,7 +315,7 @@ fn read_elements(
             (_, elements) => look.answer(elements.as_ref(), most_bytes),
         }?)
     })?;
-    budget::keep().map(|()| Outcome::Collection(result))
+    quota::keep().map(|()| Outcome::Collection(result))
 }
 
 /// The error of a read that exceeds [`MAX_ATOMIC_READ_BYTES`].

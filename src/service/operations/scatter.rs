@@ -22,7 +22,7 @@ use super::{
     reading::Room,
 };
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     error::{Error, Result},
     service::{
         AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
@@ -159,7 +159,7 @@ impl Frontend {
         &self,
         group: RequestBatch,
         (value_bytes, overflow): Room<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let (begun, RequestBatch { keyspace, operations }) = (Instant::now(), group);
@@ -217,7 +217,7 @@ impl Frontend {
         consistency: Consistency,
         read: &AtomicRead,
         (value_bytes, overflow): Room<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let (begun, (slots, order)) = (Instant::now(), read.by_slot());
@@ -261,7 +261,7 @@ impl Frontend {
             some.take_room = writes.take_room / writes.takes().max(1) * some.takes().max(1);
             let group =
                 RequestBatch { keyspace: keyspace.clone(), operations: Operations::Writes(some) };
-            let (work, ctx) = (&mut WorkBudget::default(), ctx.remaining(begun));
+            let (work, ctx) = (&mut WorkQuota::default(), ctx.remaining(begun));
             self.execute_whole(group, &mut left, overflow, work, ctx).await
         };
         let mut pieces = self.split(keyspace, places.partitions(), run).await;
@@ -296,13 +296,13 @@ impl Frontend {
     /// Runs the pieces of a group of reads, and defers the reads that do not fit.
     ///
     /// A request that holds little memory asks all shards at once. Otherwise, or if that yields no
-    /// result, it asks them in turn within its own budget: while the request holds a memory permit,
+    /// result, it asks them in turn within its own quota: while the request holds a memory permit,
     /// its pieces might not get permits of their own.
     async fn scatter_reads(
         &self,
         reads: Reads<'_>,
         (value_bytes, overflow): Room<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let (begun, places, before) = (Instant::now(), &reads.places, work.bytes());
@@ -342,7 +342,7 @@ impl Frontend {
         reads: &Reads<'_>,
         mut room: usize,
         overflow: Overflow,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Vec<(PartitionSet, Result<BatchResult>)> {
         let (begun, places, mut pieces) = (Instant::now(), &reads.places, Vec::new());

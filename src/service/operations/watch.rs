@@ -21,9 +21,13 @@ use crate::{
     state::{Answer, MAX_WATCHED_RANGES, Position, Query, WatchedRange},
 };
 
-/// Least, default and longest time after which a watch reports its position while its keys do not
-/// change. It also checks then that this node still hears from the leader.
-const REPORT_MS: (u64, u64, u64) = (10, 1000, 60_000);
+/// The default time after which a watch reports its position while its keys do not change. It also
+/// checks then that this node still hears from the leader.
+const DEFAULT_REPORT_MS: u64 = 1000;
+/// The shortest time between two reports that a client may choose.
+const MIN_REPORT_MS: u64 = 10;
+/// The longest time between two reports that a client may choose.
+const MAX_REPORT_MS: u64 = 60_000;
 
 /// The longest wait for changes in one call to another shard, which does not learn when the client
 /// disconnects.
@@ -84,8 +88,8 @@ impl Frontend {
     /// The same for the node itself, which may watch any number of ranges.
     pub(crate) async fn internal_watch(&self, watch: Watch, ctx: Ctx) -> Result<RunningWatch> {
         let begun = Instant::now();
-        let (least, default, most) = REPORT_MS;
-        let report_ms = if watch.report_ms == 0 { default } else { watch.report_ms };
+        let (least, most) = (MIN_REPORT_MS, MAX_REPORT_MS);
+        let report_ms = if watch.report_ms == 0 { DEFAULT_REPORT_MS } else { watch.report_ms };
         if !(least..=most).contains(&report_ms) {
             return Err(Error::Invalid(format!(
                 "the watch would report its position every {report_ms} ms; choose {least} to {most}"

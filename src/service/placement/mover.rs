@@ -8,6 +8,16 @@
 //!
 //! Clients wait from the freeze on. The leader keeps no state that matters: a new leader that finds
 //! a keyspace frozen continues with step 3, and otherwise begins again.
+//!
+//! The copy is throttled, but speeds up if the rounds do not shrink. The first round retains what
+//! clients overwrite, so it continues in a new snapshot when that becomes much. If memory is short
+//! and the target stalls for a second, the move starts again.
+//!
+//! # What moves with the keys
+//! - Expiry times shift by the highest possible offset between the shards' clocks, so no key
+//!   expires early. The decision waits out that uncertainty, so no expired key comes back.
+//! - All outcomes of sessions move, because an outcome does not name its keyspace.
+//! - The watch history stays behind, because its revisions would collide with the target's.
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
@@ -34,21 +44,21 @@ use crate::{
             outages::cause,
         },
     },
-    state::{Command, CopyBatch, CopyRun, Departing, Operation, ShardStep, ShardTable},
+    state::{Command, CopyChunk, CopyRun, Departing, Operation, ShardStep, ShardTable},
     threshold,
 };
 
 threshold! {
-    /// The size of a batch at first. The writes of the target's clients wait for one.
-    const FIRST_BATCH_BYTES = 256 * 1024, at least 256;
-    /// Batches grow up to this size.
-    const MAX_BATCH_BYTES = 1024 * 1024, at least 1024;
+    /// The size of a chunk at first. The writes of the target's clients wait for one.
+    const FIRST_CHUNK_BYTES = 256 * 1024, at least 256;
+    /// Chunks grow up to this size.
+    const MAX_CHUNK_BYTES = 1024 * 1024, at least 1024;
     /// After a round of so few bytes, another one would not shorten the freeze.
     const LEAST_BYTES = 16 * 1024, at least 64;
 }
-/// The timeout of a batch before the freeze. The target may have to elect a leader.
-const BATCH_CTX: Ctx = Ctx::within(Duration::from_secs(10));
-/// The initial pause after a batch, as a multiple of the batch's duration. It leaves time for
+/// The timeout of a chunk before the freeze. The target may have to elect a leader.
+const CHUNK_CTX: Ctx = Ctx::within(Duration::from_secs(10));
+/// The initial pause after a chunk, as a multiple of the chunk's duration. It leaves time for
 /// clients.
 const REST: f64 = 1.0;
 /// The first round continues in a new snapshot once the old one retains 1/32 of the usable memory.
@@ -79,17 +89,17 @@ impl Moved {
 /// How fast a copy goes. It gets faster while the keyspace changes too fast for it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Throttle {
-    /// The pause after a batch, as a multiple of the batch's duration.
+    /// The pause after a chunk, as a multiple of the chunk's duration.
     rest: f64,
-    batch_bytes: usize,
+    chunk_bytes: usize,
     /// The keyspace is only frozen after a round with at most so many bytes.
     few_bytes: usize,
 }
 
 impl Throttle {
     pub(super) fn first() -> Self {
-        let bytes = FIRST_BATCH_BYTES.get();
-        Self { rest: REST, batch_bytes: bytes, few_bytes: bytes }
+        let bytes = FIRST_CHUNK_BYTES.get();
+        Self { rest: REST, chunk_bytes: bytes, few_bytes: bytes }
     }
 
     /// Whether to freeze after a round of `bytes`, which followed a round of `before` bytes.
@@ -101,12 +111,12 @@ impl Throttle {
     }
 
     /// The throttle after a round that was more than half of the previous one. First the pauses
-    /// end, then the batches grow, and at last a longer freeze is accepted.
+    /// end, then the chunks grow, and at last a longer freeze is accepted.
     fn faster(self) -> Self {
         match self {
             Self { rest, .. } if rest > 0.0 => Self { rest: (rest - 1.0).max(0.0), ..self },
-            Self { batch_bytes, .. } if batch_bytes < MAX_BATCH_BYTES.get() => {
-                Self { batch_bytes: 2 * batch_bytes, few_bytes: 2 * batch_bytes, ..self }
+            Self { chunk_bytes, .. } if chunk_bytes < MAX_CHUNK_BYTES.get() => {
+                Self { chunk_bytes: 2 * chunk_bytes, few_bytes: 2 * chunk_bytes, ..self }
             }
             Self { few_bytes, .. } => Self { few_bytes: few_bytes + few_bytes / 2, ..self },
         }
@@ -119,9 +129,9 @@ struct Copying<'a> {
     node: &'a Node,
     moved: Moved,
     target: u32,
-    /// What the target has received so far. `None` while a thread makes the batches of a round.
+    /// What the target has received so far. `None` while a thread makes the chunks of a round.
     run: Option<CopyRun>,
-    /// The target's revision after the last batch.
+    /// The target's revision after the last chunk.
     revision: u64,
     /// The highest clock offset that was added to expiry times, in milliseconds.
     latest_ms: i64,
@@ -256,7 +266,7 @@ impl PlacementDriver {
             let bytes = copy.round(throttle).await?;
             if copy.run.as_ref().is_some_and(CopyRun::is_paused) {
                 // The snapshot retained too much, so clients write a lot. Stop pausing between
-                // batches, because each change must be sent once more.
+                // chunks, because each change must be sent once more.
                 throttle.rest = 0.0;
                 continue;
             }
@@ -284,7 +294,7 @@ impl PlacementDriver {
         };
         // If the last round fails, the decision still ends the freeze: the keyspace stays here.
         let completed = copy
-            .round(&mut Throttle { rest: 0.0, batch_bytes: MAX_BATCH_BYTES.get(), ..*throttle })
+            .round(&mut Throttle { rest: 0.0, chunk_bytes: MAX_CHUNK_BYTES.get(), ..*throttle })
             .await;
         sleep_until(expired_there).await;
         self.decide(moved, number, target).await?;
@@ -381,17 +391,17 @@ impl Copying<'_> {
         let (Some(now), Some(mut run)) = (now, self.run.take()) else {
             return Err(Rejection::OutOfStep.into());
         };
-        let (is_frozen, batch_bytes) = (Departing::freeze(&now).is_some(), throttle.batch_bytes);
-        let (made, mut batches) = mpsc::channel::<CopyBatch>(1);
+        let (is_frozen, chunk_bytes) = (Departing::freeze(&now).is_some(), throttle.chunk_bytes);
+        let (made, mut chunks) = mpsc::channel::<CopyChunk>(1);
         let state = Arc::clone(self.node.state());
         let making = spawn_blocking(move || {
-            let send = |batch| made.blocking_send(batch).map_err(drop);
-            let before = run.catch_up_until(now, batch_bytes, must_pause, send);
+            let send = |chunk| made.blocking_send(chunk).map_err(drop);
+            let before = run.catch_up_until(now, chunk_bytes, must_pause, send);
             state.free(before.ok()?.map(Departing::into_garbage).unwrap_or_default());
             Some(run)
         });
         let (mut bytes, mut rest) = (0, Duration::ZERO);
-        while let Some(batch) = batches.recv().await {
+        while let Some(chunk) = chunks.recv().await {
             if !is_frozen {
                 if hold.is_in_the_way() {
                     throttle.rest = 0.0;
@@ -399,19 +409,19 @@ impl Copying<'_> {
                 sleep(rest).await;
                 self.check()?;
             }
-            bytes += batch.bytes();
-            FIRST_BATCH_BYTES
-                .note_if(|| bytes > batch_bytes && batch_bytes == FIRST_BATCH_BYTES.get());
-            MAX_BATCH_BYTES.note_if(|| bytes > batch_bytes && batch_bytes >= MAX_BATCH_BYTES.get());
-            let large_key = batch.large_key();
-            let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(batch))));
-            let ctx = if is_frozen { STEP_CTX } else { BATCH_CTX };
+            bytes += chunk.bytes();
+            FIRST_CHUNK_BYTES
+                .note_if(|| bytes > chunk_bytes && chunk_bytes == FIRST_CHUNK_BYTES.get());
+            MAX_CHUNK_BYTES.note_if(|| bytes > chunk_bytes && chunk_bytes >= MAX_CHUNK_BYTES.get());
+            let large_key = chunk.large_key();
+            let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(chunk))));
+            let ctx = if is_frozen { STEP_CTX } else { CHUNK_CTX };
             let written = self.driver.router.write_on(self.target, command, Repeat::Safe, ctx);
             self.revision = match (unless_blocking_writes(&hold, written).await, large_key) {
                 (Err(Error::Invalid(why)), Some(key)) => return Err(self.too_large(&key, &why)),
                 (written, _) => written?.revision,
             };
-            // The pause is bounded: a slow batch usually means a slow disk, which no pause helps.
+            // The pause is bounded: a slow chunk usually means a slow disk, which no pause helps.
             rest = begun.elapsed().min(POLL_INTERVAL / 5).mul_f64(throttle.rest);
             self.driver.router.obstacles.moves.lock().remove(&self.moved.keyspace);
         }
@@ -505,9 +515,9 @@ mod tests {
         let paces =
             std::iter::successors(Some(Throttle::first()), |throttle| Some(throttle.faster()));
         let paces: Vec<_> = paces.take(40).collect();
-        let waits_longer = |throttle: &&Throttle| throttle.few_bytes > throttle.batch_bytes;
+        let waits_longer = |throttle: &&Throttle| throttle.few_bytes > throttle.chunk_bytes;
         let first = paces.iter().find(waits_longer).unwrap();
-        assert_eq!((first.rest, first.batch_bytes), (0.0, MAX_BATCH_BYTES.get()));
+        assert_eq!((first.rest, first.chunk_bytes), (0.0, MAX_CHUNK_BYTES.get()));
         assert!(paces[39].few_bytes > 100 << 30, "every copy ends");
     }
 }

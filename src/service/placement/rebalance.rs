@@ -72,7 +72,7 @@ impl PlacementDriver {
         let frozen = |table: &ShardTable| {
             let all = table.spread_keyspaces().flat_map(|id| table.partitions(id));
             let all = all.filter_map(|one| Some((moved(&one), one.frozen?)));
-            // A decision before the last batch would leave the partition here.
+            // A decision before the last chunk would leave the partition here.
             all.filter(|(one, _)| Some(*one) != *sending.lock()).collect::<Vec<_>>()
         };
         let decide = |(moved, (number, target)): (Moved, (u64, u32))| async move {

@@ -35,7 +35,7 @@ use tokio::{
 use super::{forwarding::Forwarder, release_0_5::ReturnedCopies};
 use crate::{
     admission::{ITEM_BYTES, offload},
-    context::WriteDeadline,
+    context::{POP_TIMEOUT, WriteDeadline},
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
@@ -300,13 +300,18 @@ impl ReplicatedCache {
                 Ok(outcome_in_log) => return outcome_in_log,
                 Err(_) if next == deadline.end => return None,
                 // A slow disk may be the reason, and a job is worth the wait.
-                Err(_) if deadline.outlasts_request() => {}
+                Err(_) if deadline.outlasts_request() && next < deadline.due + POP_TIMEOUT => {}
+                Err(_) if deadline.outlasts_request() && self.has_unapplied_entries() => {}
                 // Only the connection broke. If the leader had the write, it would probably be
                 // applied by now.
                 Err(_) if self.node.is_led_in(write.number().term) => return None,
                 Err(_) => {}
             }
         }
+    }
+
+    fn has_unapplied_entries(&self) -> bool {
+        self.node.log().last().is_some_and(|last| last.index >= self.node.state().applied())
     }
 
     /// The state of this node.

@@ -1,6 +1,6 @@
 //! Keeps a move from filling the disks of its target.
 //!
-//! The source checks the target's report before a copy begins. The target checks each batch too,
+//! The source checks the target's report before a copy begins. The target checks each chunk too,
 //! because its clients and other sources write meanwhile.
 
 use super::Router;
@@ -38,7 +38,7 @@ fn refusal(shard: u32, bytes: u64, capacity: u64) -> String {
 }
 
 impl Router {
-    /// On the target, checks that a batch of `bytes` fits.
+    /// On the target, checks that a chunk of `bytes` fits.
     pub(crate) fn check_own_disks(&self, bytes: u64) -> Result<()> {
         let capacity = self.node()?.disk_capacity();
         if bytes > capacity {

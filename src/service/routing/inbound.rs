@@ -96,7 +96,7 @@ impl Inbound {
             false => timeout(ROOM_TIMEOUT, self.room.large.reserve(length, None)).await.ok(),
         };
         // From here on the node waits for the sender, and may close the connection if it stalls.
-        let _turn = self.connection.wait();
+        let _client_wait = self.connection.wait();
         // A refused call is skipped, except for the id that its reply needs.
         let Some(permit) = room else {
             let id = id_of(&self.inbox.take(ID_BYTES).await?);
@@ -181,7 +181,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_with_too_many_parts_is_refused() {
-        let words = Words { from: 0, words: vec![Bytes::new(); MAX_PARTS] };
+        let words = Words { tags: Bytes::new(), from: 0, words: vec![Bytes::new(); MAX_PARTS] };
         let call = Call { id: 5, request: Some(Request::Publish(words)), ..Call::default() };
         let refused = stream(&Capacity::new(ROOM), [call]).next().await.unwrap();
         assert!(matches!(refused, InboundCall { id: 5, call: Err(Error::Invalid(_)), .. }));

@@ -110,11 +110,7 @@ pub(crate) fn whole_keyspaces<'a>(
         frozen: None,
     };
     let databases = of_first.into_iter().flat_map(|report| databases::reported(table, report));
-    Some(first)
-        .filter(|_| !table.is_spread(0))
-        .into_iter()
-        .chain(table.placements())
-        .chain(databases)
+    (!table.is_spread(0)).then_some(first).into_iter().chain(table.placements()).chain(databases)
 }
 
 /// The settings and counts of a keyspace from its owner's report. Without that, the table's

@@ -53,15 +53,19 @@ pub(crate) const CLUSTER_HEADER: &str = "larder-cluster";
 /// The response header with the node's first [`LogEnd`], from feature level 6.
 pub(crate) const LOG_END_HEADER: &str = "larder-log-end";
 
-/// The silence after which the node gets a ping, and the timeout of that ping.
-const KEEPALIVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+/// The silence after which the node gets a ping.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the node may take to reply to a ping.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the node may take to accept the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// For this long after a stream has failed to open, callers get that error without a new attempt.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
-/// The HTTP/2 receive windows of a stream and of the connection. The connection's window is never
-/// the limit, so a scan that nobody reads delays no other stream.
-const WINDOW_BYTES: (u32, u32) = (1024 * 1024, i32::MAX as u32);
+/// The HTTP/2 receive window of a stream.
+const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// The receive window of the connection. It is never the limit, so a scan that nobody reads delays
+/// no other stream.
+const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// The receive window of a stream on the narrow connection.
 const NARROW_WINDOW_BYTES: u32 = 65_535;
 /// New calls are refused while the unsent ones exceed this size.
@@ -188,11 +192,11 @@ impl Link {
         let where_seen = Arc::clone(&seen);
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .ok()?
-            .http2_keep_alive_interval(KEEPALIVE.0)
-            .keep_alive_timeout(KEEPALIVE.1)
-            .initial_connection_window_size(WINDOW_BYTES.1);
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let to = to.or_where_seen(move || *where_seen.lock());
-        let [channel, narrow] = [WINDOW_BYTES.0, NARROW_WINDOW_BYTES].map(|bytes| {
+        let [channel, narrow] = [STREAM_WINDOW_BYTES, NARROW_WINDOW_BYTES].map(|bytes| {
             endpoint
                 .clone()
                 .initial_stream_window_size(bytes)

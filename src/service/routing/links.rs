@@ -26,7 +26,7 @@ use crate::{
     error::{Error, Result},
     net::{Connector, DialTls, Resolver},
     observe::step,
-    proto::link::{Call, ChangesAnswer, Member, call::Request},
+    proto::link::{Call, ChangesAnswer, Member, Words, call::Request},
     service::Ctx,
 };
 
@@ -127,6 +127,12 @@ impl Links {
         }
     }
 
+    /// Whether this is the first node of its shard, which is the leader if one is known.
+    fn is_preferred(&self, shard: u32, link: &Arc<Link>) -> bool {
+        let by_shard = self.by_shard.read();
+        by_shard.get(&shard).and_then(|all| all.first()).is_some_and(|one| Arc::ptr_eq(one, link))
+    }
+
     /// The links to all known nodes of a shard.
     pub(super) fn all(&self, shard: u32) -> Vec<Arc<Link>> {
         self.by_shard.read().get(&shard).cloned().unwrap_or_default()
@@ -221,6 +227,22 @@ impl Router {
         }
     }
 
+    /// Probes a node before it gets a pop. A leader often refuses because its followers are frozen,
+    /// and such a follower would run the pop after its connection has broken.
+    async fn check_responds(
+        &self,
+        shard: u32,
+        link: &Link,
+        deadline: Instant,
+    ) -> Result<(), Failed> {
+        let probe = self.addressed(shard, Request::Publish(Words::default()));
+        let half = deadline.saturating_duration_since(Instant::now()) / 2;
+        match link.call(self, probe, deadline - half).await {
+            Err(Failed::Lost(why)) => Err(Failed::NotSent(why)),
+            answer => answer.map(drop),
+        }
+    }
+
     /// Tries the nodes of a shard until one answers, the deadline is near, or a retry is unsafe.
     /// Returns the answer, which counts in no budget, and the link that was called last.
     pub(super) async fn call_any(
@@ -244,7 +266,13 @@ impl Router {
             let traceparent = step.parents().traceparent();
             let number = (repeat == Repeat::Never).then(|| self.links.numbers.next());
             let call = Call { traceparent, number, pops, ..self.addressed(shard, request.clone()) };
-            let why = match link.call_until(self, call, deadline, end).await {
+            let called = async {
+                if pops && !self.links.is_preferred(shard, &link) {
+                    Box::pin(self.check_responds(shard, &link, deadline)).await?;
+                }
+                link.call_until(self, call, deadline, end).await
+            };
+            let why = match called.await {
                 Ok(answer) => {
                     *link.failed_at.lock() = None;
                     return Ok((answer, link));

@@ -24,6 +24,7 @@ use super::{
     wire::{decode, encode},
 };
 use crate::{
+    context::POP_TIMEOUT,
     error::{Error, Result},
     planted::{self, Bug},
     proto::link::{self as pb, AskOutcome, LogEnd, call::Request},
@@ -131,6 +132,8 @@ impl Router {
         pops: bool,
         deadline: Instant,
     ) -> Recovered {
+        // By then, the members may have dropped the outcome.
+        let deadline = deadline.min(Instant::now() + POP_TIMEOUT);
         let ask = async |link: Arc<Link>| {
             let call = self.addressed(shard, Request::Outcome(question.clone()));
             link.call(self, pb::Call { pops, ..call }, deadline).await

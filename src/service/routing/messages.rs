@@ -9,10 +9,11 @@ use tokio::time::Instant;
 
 use super::{Router, link::Failed, wire::decode};
 use crate::{
-    admission::{Connection, WorkBudget},
+    admission::{Connection, WorkQuota},
     error::{Error, NodeRef, Result},
     proto::link::{Call, RedisAnswer, RedisCommand, Words, call::Request},
-    service::{Ctx, Published},
+    raft::{Tagged, pack_tags},
+    service::Ctx,
     state::WriteNumber,
 };
 
@@ -23,7 +24,7 @@ pub type RunRedis = Box<
             RedisCommand,
             Option<WriteNumber>,
             Arc<Connection>,
-            &mut WorkBudget,
+            &mut WorkQuota,
             Ctx,
         ) -> BoxFuture<'_, Result<RedisAnswer>>
         + Send
@@ -41,6 +42,13 @@ impl Router {
         let heard = self.heard.lock();
         let members = heard.values().flat_map(|heard| &heard.report.members);
         members.map(|one| NodeRef { id: one.id, name: one.name.clone() }).collect()
+    }
+
+    /// The Raft id of each of those nodes, and whether it is a read replica.
+    pub(crate) fn other_members(&self) -> Vec<(u64, bool)> {
+        let heard = self.heard.lock();
+        let members = heard.values().flat_map(|heard| &heard.report.members);
+        members.map(|one| (one.id, one.read_replica)).collect()
     }
 
     /// Makes a call to one node of another shard. Its address does not identify it: a node that has
@@ -61,7 +69,7 @@ impl Router {
     }
 
     fn words(&self, words: Vec<Bytes>) -> Words {
-        Words { from: self.host.peers().local_node().raft_id, words }
+        Words { from: self.host.peers().local_node().raft_id, words, tags: Bytes::new() }
     }
 
     /// As [`Messaging::ask_redis`](crate::service::Messaging::ask_redis), of another shard.
@@ -76,26 +84,16 @@ impl Router {
         Ok(decode::<Words>(answer)?.words)
     }
 
-    /// As [`Messaging::publish`](crate::service::Messaging::publish), to all other shards.
-    pub(crate) async fn publish(self: &Arc<Self>, published: &Published) {
-        let ids: Vec<_> = {
-            let heard = self.heard.lock();
-            heard.values().flat_map(|heard| &heard.report.members).map(|one| one.id).collect()
-        };
-        for id in ids {
-            // `queue` returns true if the node has no sending task yet.
-            if !self.relay.queue(id, published).await {
-                continue;
-            }
-            let shards = Arc::clone(self);
-            tokio::spawn(async move {
-                let send = |messages: Vec<Published>, deadline| {
-                    let words = messages.into_iter().flat_map(|one| [one.channel, one.message]);
-                    let request = Request::Publish(shards.words(words.collect()));
-                    shards.call_node(id, request, deadline)
-                };
-                shards.relay.send_all(id, send).await;
-            });
-        }
+    /// Delivers messages to the subscribers on a node of another shard.
+    pub(crate) async fn publish(
+        &self,
+        node: u64,
+        messages: Vec<Tagged>,
+        deadline: Instant,
+    ) -> Result<()> {
+        let tags = pack_tags(&messages);
+        let words = messages.into_iter().flat_map(|(_, one)| [one.channel, one.message]);
+        let request = Request::Publish(Words { tags, ..self.words(words.collect()) });
+        self.call_node(node, request, deadline).await.map(drop)
     }
 }

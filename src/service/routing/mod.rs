@@ -53,7 +53,7 @@ use crate::{
     error::{Error, Result},
     history::History,
     net::{DialTls, Resolver},
-    raft::{Node, PeerHost, Relay},
+    raft::{Node, PeerHost},
     service::{Cache, KeyspaceName},
     state::{MAX_SHARDS, PartitionMap, ShardTable, database_id},
 };
@@ -145,8 +145,6 @@ pub struct Router {
     /// The fixed ids of the databases that have one of these names.
     declared_databases: Vec<u32>,
     cross_slots: CrossSlots,
-    /// Published messages for the nodes of other shards.
-    relay: Relay,
     pub(super) run_redis: OnceLock<RunRedis>,
     pub(super) history: History,
 }
@@ -190,7 +188,6 @@ impl Router {
             declared_databases: declared.iter().filter_map(|name| database_id(name)).collect(),
             declared: Mutex::new(declared.into_iter().map(|name| (name, String::new())).collect()),
             cross_slots: CrossSlots::default(),
-            relay: Relay::default(),
             run_redis: OnceLock::new(),
             history,
         })

@@ -85,6 +85,11 @@ impl Router {
         })
     }
 
+    /// Whether another shard has reported a lower feature level. One that is down may have none.
+    pub(crate) fn knows_shard_below(&self, level: u32) -> bool {
+        self.heard.lock().values().any(|heard| (1..level).contains(&heard.report.feature_level))
+    }
+
     /// The report for a node that can read this feature level.
     pub(crate) fn report_at_level(&self, is_confirmed: bool, level: u32) -> Result<Report> {
         let is_confirmed = is_confirmed && !self.is_replaced();

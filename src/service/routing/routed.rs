@@ -341,7 +341,7 @@ impl Cache for Routed {
     }
 
     fn router(&self) -> Option<&Arc<Router>> {
-        Some(&self.router).filter(|_| self.forwards)
+        self.forwards.then_some(&self.router)
     }
 
     fn replica(&self) -> &dyn ReplicaInfo {

@@ -80,12 +80,6 @@ threshold! {
     const MAX_ALL_LOGGED = 1024 * 1024, at least 64;
 }
 
-/// A queued transaction is refused this long before its deadline, so that the refusal reaches the
-/// client's node in time.
-const REFUSAL_MARGIN: Duration = Duration::from_millis(500);
-/// The least time that a transaction may wait in the queue, unless its deadline comes sooner.
-const MIN_WAIT: Duration = Duration::from_millis(100);
-
 /// The transaction of a client.
 pub struct QueuedTxn {
     /// The number by which the client's node finds the reply in the log. `None` if the client is on
@@ -247,10 +241,7 @@ impl Frontend {
         deadline: WriteDeadline,
     ) -> Vec<Result<TxnResult>> {
         let (replies, answers): (Vec<_>, Vec<_>) = txns.iter().map(|_| oneshot::channel()).unzip();
-        let soonest = Instant::now() + MIN_WAIT;
-        let begin_by =
-            deadline.due.checked_sub(REFUSAL_MARGIN).map_or(soonest, |at| at.max(soonest));
-        let begin_by = begin_by.min(deadline.begin_by);
+        let begin_by = deadline.begin_by;
         let waiting = txns.into_iter().zip(replies).map(|(txn, reply)| WaitingTxn {
             step: txn.parents.step("transaction"),
             txn,
@@ -412,9 +403,11 @@ impl Frontend {
         let written: Option<HashSet<_>> =
             overlaps.then(|| optimistic.written(0).cloned().collect());
         let (frontend, name) = (Arc::clone(self), keyspace.clone());
-        let mut finish: BoxFuture<'static, _> = match optimistic.writes() {
-            0 => async move { frontend.confirm(&name, optimistic, ran, proof, ctx).await }.boxed(),
-            _ => async move { frontend.commit(id, optimistic, ran, term, ctx).await }.boxed(),
+        let mut finish: BoxFuture<'static, _> = match optimistic.needs_commit() {
+            false => {
+                async move { frontend.confirm(&name, optimistic, ran, proof, ctx).await }.boxed()
+            }
+            true => async move { frontend.commit(id, optimistic, ran, term, ctx).await }.boxed(),
         };
         // The first poll queues the batch's command, which must happen before its turn ends.
         if let Poll::Ready(to_retry) = futures::poll!(&mut finish) {
@@ -486,8 +479,10 @@ impl Frontend {
         let Some(txn) = txn else { return reply(ran, &Ok(0)) };
         let logged = |(waiting, answer): &(WaitingTxn, Bytes)| {
             let WriteNumber { start, number, .. } = waiting.txn.number?;
-            let is_left_out = planted::has(Bug::UnloggedReplies) && answer.len() > 16 * 1024;
-            let answer = if is_left_out { Bytes::new() } else { answer.clone() };
+            let answer = match planted::has(Bug::UnloggedReplies) {
+                true => plant_unlogged_reply(answer),
+                false => answer.clone(),
+            };
             Some(LoggedAnswer { start, number, answer })
         };
         let answers = ran.iter().filter_map(logged).collect();
@@ -531,6 +526,11 @@ impl Frontend {
             }
         }
     }
+}
+
+/// [`Bug::UnloggedReplies`]: leaves a large reply out of the log.
+fn plant_unlogged_reply(reply: &Bytes) -> Bytes {
+    if reply.len() > 16 * 1024 { Bytes::new() } else { reply.clone() }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //!
 //! A right is checked before its key is touched. Otherwise the time that a transaction takes, or
 //! the way in which it fails, would tell what a hidden key has. Each access is also a checkpoint of
-//! the request's [`budget`].
+//! the request's [`quota`].
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use super::reach::Reach;
 use crate::{
     admission::{
         Collection,
-        budget::{self, STEP_BYTES},
+        quota::{self, STEP_BYTES},
     },
     error::{Error, Result},
     service::{MAX_ATOMIC_READ_BYTES, outcomes::typed},
@@ -25,9 +25,9 @@ use crate::{
 /// Checks a right to a part of the keyspace.
 type Check<'a> = &'a dyn Fn(&Extent<'_>, Right) -> Result<()>;
 
-/// The elements that a search of a list compares in one step of the budget.
+/// The elements that a search of a list compares in one step of the quota.
 const COMPARED_PER_STEP: usize = 8;
-/// The bytes of packed elements whose unpacking counts as one step of the budget.
+/// The bytes of packed elements whose unpacking counts as one step of the quota.
 const PACKED_BYTES: usize = 16;
 /// The memory that a write needs for each element, besides its bytes: for its place in a tree, or
 /// for the nodes of the tree that its removal copies.
@@ -63,9 +63,27 @@ impl<'a> CheckedTxn<'a> {
         Self { reach: has_slot_rule.then_some(reach), ..self }
     }
 
+    /// Checks the number of elements that one write names.
+    ///
+    /// # Errors
+    /// `Invalid`, which aborts the transaction.
+    pub fn check_elements(&mut self, count: usize) -> Result<()> {
+        self.value_limit().check_elements(count).map_err(|error| self.abort(error))
+    }
+
+    /// As [`OptimisticTxn::uses_keys`].
+    pub fn uses_keys(&self) -> bool {
+        self.txn.uses_keys()
+    }
+
+    /// As [`OptimisticTxn::publish`]. The caller checks the rights to the channels.
+    pub fn publish(&mut self, messages: crate::state::Messages) {
+        self.txn.publish(messages);
+    }
+
     /// Why the whole transaction fails, if it does.
     pub fn failed(&self) -> Option<Error> {
-        self.aborted.clone().or_else(budget::failure)
+        self.aborted.clone().or_else(quota::failure)
     }
 
     /// Fails the whole transaction, unless it has failed already. Returns its error.
@@ -97,7 +115,7 @@ impl<'a> CheckedTxn<'a> {
         let cost = self.txn.elements(key).ok().flatten().map(|all| query.cost(&all));
         let answer = |most| self.txn.query(key, query, most);
         let done =
-            budget::pick(query.value_type, cost.unwrap_or_default(), MAX_ATOMIC_READ_BYTES, answer);
+            quota::pick(query.value_type, cost.unwrap_or_default(), MAX_ATOMIC_READ_BYTES, answer);
         self.judge(done)
     }
 
@@ -123,11 +141,11 @@ impl<'a> CheckedTxn<'a> {
             }
         });
         allowed?;
-        budget::step(self.steps_of(&operation))?;
+        quota::step(self.steps_of(&operation))?;
         // The commit would refuse too many elements, but only after their tree was built.
         let elements = operation.elements();
-        self.value_limit().check_elements(elements).map_err(|error| self.abort(error))?;
-        budget::reserve(elements * ELEMENT_BYTES)?;
+        self.check_elements(elements)?;
+        quota::reserve(elements * ELEMENT_BYTES)?;
         let done = match operation {
             Operation::Take { key, value_type, take } => {
                 self.take(&key, value_type, &take).map(Outcome::Collection)
@@ -157,7 +175,7 @@ impl<'a> CheckedTxn<'a> {
         let cost =
             self.txn.elements(key)?.map(|all| CollectionQuery { value_type, wanted }.cost(&all));
         let answer = |most| within(self.txn, most);
-        budget::pick(value_type, cost.unwrap_or_default(), MAX_ATOMIC_READ_BYTES, answer)
+        quota::pick(value_type, cost.unwrap_or_default(), MAX_ATOMIC_READ_BYTES, answer)
     }
 
     /// Estimates an operation's steps. It has no checkpoints, so they count before it runs.
@@ -242,16 +260,16 @@ impl<'a> CheckedTxn<'a> {
     /// The number of keys after the operations so far.
     ///
     /// # Errors
-    /// `CrossSlot`, or if the budget is exceeded.
+    /// `CrossSlot`, or if the quota is exceeded.
     pub fn keys(&mut self) -> Result<u64> {
         self.allow_slots(&Extent::prefix(b""))?;
         let view = self.txn.view();
-        view.expired().try_fold(view.keys(), |keys, _| budget::step(1).map(|()| keys - 1))
+        view.expired().try_fold(view.keys(), |keys, _| quota::step(1).map(|()| keys - 1))
     }
 
-    /// Precedes every use of keys: checks the budget, the permission, and the hash slot.
+    /// Precedes every use of keys: checks the quota, the permission, and the hash slot.
     fn allow(&mut self, part: &Extent<'_>, right: Right) -> Result<()> {
-        budget::check()?;
+        quota::check()?;
         if self.aborted.is_none() {
             self.judge((self.check)(part, right))?;
         }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
-    admission::{ITEM_BYTES, WorkBudget, offload, too_long, transfer_time},
+    admission::{ITEM_BYTES, WorkQuota, offload, too_long, transfer_time},
     error::{Error, Rejection, Result},
     planted::{self, Bug},
     raft::number_forwarded,
@@ -73,7 +73,7 @@ impl Frontend {
     ///
     /// The caller's permissions are checked at each key. If one is missing, nothing is applied.
     ///
-    /// If `work` [must wait](WorkBudget::must_wait) afterwards, nothing was applied, and the caller
+    /// If `work` [must wait](WorkQuota::must_wait) afterwards, nothing was applied, and the caller
     /// must run the transaction again.
     ///
     /// Returns the revision after the writes, or 0 if there were none, with what `transaction`
@@ -87,7 +87,7 @@ impl Frontend {
         reach: &Reach,
         transaction: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         forwarded: Option<ForwardedTxn<'_, T>>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<(u64, T)> {
         let begun = Instant::now();
@@ -101,8 +101,8 @@ impl Frontend {
             CommitResult::Conflict(read_set) => read_set,
         };
         let contended = || {
-            let why = "other clients kept changing the same keys, or they kept expiring; nothing \
-                       was applied; try again";
+            let why = "other clients kept changing the same keys, they kept expiring, or commits \
+                       are slow; nothing was applied; try again";
             Error::ResourceExhausted(why.into())
         };
         work.forget_attempt();
@@ -136,7 +136,7 @@ impl Frontend {
         reach: &Reach,
         consistency: Consistency,
         transaction: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<Option<T>> {
         let (optimistic, done) =
@@ -152,7 +152,7 @@ impl Frontend {
         &self,
         keyspace: &KeyspaceName,
         keys: &[Bytes],
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<Vec<Compare>> {
         let read = |txn: &mut CheckedTxn<'_>, _| {
@@ -173,7 +173,7 @@ impl Frontend {
         reach: &Reach,
         consistency: Consistency,
         transaction: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<(OptimisticTxn, T)> {
         self.admit_solo(keyspace, ctx).await?;
@@ -204,7 +204,7 @@ impl Frontend {
         Attempt { group, reach, is_head }: Attempt<'_>,
         transaction: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         forwarded: Option<&ForwardedTxn<'_, T>>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<CommitResult<T>> {
         let (begun, keyspace, before) = (Instant::now(), &group.0, work.extend(ctx).timeout);
@@ -225,7 +225,7 @@ impl Frontend {
             if !optimistic.is_complete() {
                 continue;
             }
-            let only_reads = optimistic.written(0).next().is_none();
+            let only_reads = !optimistic.needs_commit();
             let found: Vec<_> = if only_reads { optimistic.read().collect() } else { Vec::new() };
             let left = work.extend(ctx).remaining(begun);
             if !only_reads || self.read_set_holds(keyspace, &found, left).await? {
@@ -239,7 +239,7 @@ impl Frontend {
         let digest = optimistic.digest();
         let txn = work.enter(|| {
             let txn = if is_head { optimistic.into_retried_txn() } else { optimistic.into_txn() };
-            txn.map(|txn| crate::admission::budget::keep().map(|()| txn))
+            txn.map(|txn| crate::admission::quota::keep().map(|()| txn))
         });
         let Some(txn) = txn.transpose()? else { return Ok(CommitResult::Committed(0, done)) };
         if ctx.remaining(begun).timeout.is_zero()
@@ -288,7 +288,7 @@ impl Frontend {
         reach: &Reach,
         optimistic: &mut OptimisticTxn,
         transaction: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<T> {
         let check =
@@ -481,7 +481,7 @@ pub(crate) mod tests {
         let exists = |optimistic: &mut CheckedTxn<'_>, _| optimistic.get(&"visits".into()).unwrap();
         assert!(
             frontend
-                .run_solo(&keyspace, &Reach::NoKeys, exists, None, &mut WorkBudget::default(), ctx)
+                .run_solo(&keyspace, &Reach::NoKeys, exists, None, &mut WorkQuota::default(), ctx)
                 .await
                 .unwrap()
                 .1
@@ -490,7 +490,7 @@ pub(crate) mod tests {
         let keys = |optimistic: &mut CheckedTxn<'_>, _| optimistic.keys().unwrap();
         assert_eq!(
             frontend
-                .run_solo(&keyspace, &Reach::NoKeys, keys, None, &mut WorkBudget::default(), ctx)
+                .run_solo(&keyspace, &Reach::NoKeys, keys, None, &mut WorkQuota::default(), ctx)
                 .await
                 .unwrap()
                 .1,
@@ -498,7 +498,7 @@ pub(crate) mod tests {
         );
         let count = |optimistic: &mut CheckedTxn<'_>, _| optimistic.write(visit()).unwrap();
         let (revision, outcome) = frontend
-            .run_solo(&keyspace, &Reach::NoKeys, count, None, &mut WorkBudget::default(), ctx)
+            .run_solo(&keyspace, &Reach::NoKeys, count, None, &mut WorkQuota::default(), ctx)
             .await
             .unwrap();
         assert!(matches!(outcome, Outcome::Incremented { value: 2, .. }), "{outcome:?}");
@@ -528,7 +528,7 @@ pub(crate) mod tests {
                 .unwrap()
         };
         let (_, outcome) = frontend
-            .run_solo(&keyspace, &Reach::NoKeys, renew, None, &mut WorkBudget::default(), ctx)
+            .run_solo(&keyspace, &Reach::NoKeys, renew, None, &mut WorkQuota::default(), ctx)
             .await
             .unwrap();
         let deadline = Some(UnixMillis(8000));
@@ -563,7 +563,7 @@ pub(crate) mod tests {
             keys.iter().map(|key| txn.write(add(key, 1)).unwrap()).collect::<Vec<_>>()
         };
         let (frontend, keyspace) = (node.frontend(), "jobs".to_owned().try_into().unwrap());
-        let (mut work, ctx) = (WorkBudget::unlimited(), Ctx::default());
+        let (mut work, ctx) = (WorkQuota::unlimited(), Ctx::default());
         let done = frontend.run_solo(&keyspace, &Reach::NoKeys, count, None, &mut work, ctx).await;
         let outcomes = done.unwrap().1;
         assert!(matches!(outcomes[0], Outcome::Incremented { value: 1, .. }), "{:?}", outcomes[0]);
@@ -584,7 +584,7 @@ pub(crate) mod tests {
                     other => panic!("{other:?}"),
                 };
             async move {
-                let (mut work, ctx) = (WorkBudget::unlimited(), Ctx::default());
+                let (mut work, ctx) = (WorkQuota::unlimited(), Ctx::default());
                 frontend.run_solo(keyspace, &Reach::NoKeys, transaction, None, &mut work, ctx).await
             }
         }));
@@ -659,7 +659,7 @@ pub(crate) mod tests {
             holds
         };
         let done = join_all((0..20).map(async |_| {
-            let (mut work, ctx) = (WorkBudget::default(), Ctx::default());
+            let (mut work, ctx) = (WorkQuota::default(), Ctx::default());
             frontend.run_solo(&keyspace, &Reach::NoKeys, transaction, None, &mut work, ctx).await
         }))
         .await;

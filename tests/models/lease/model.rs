@@ -30,8 +30,10 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// How long a voter's promise lasts, and how long a restarted node neither votes nor stands.
 pub(crate) const PROMISE: Duration = Duration::from_millis(200);
 const FIRST_TERM: u64 = 2;
-/// The term and index of the last entry of a diverged log.
-const DIVERGED: (u64, u64) = (FIRST_TERM - 1, 9);
+/// The term of the last entry of a diverged log.
+const DIVERGED_TERM: u64 = FIRST_TERM - 1;
+/// The index of that entry.
+const DIVERGED_INDEX: u64 = 9;
 
 /// One bit for each node. The leader's is the lowest.
 pub(crate) type Nodes = u8;
@@ -319,8 +321,9 @@ impl Leases {
                 world.commit();
             }
             Action::AcknowledgeLate(id) => {
-                let term = if self.has(Bug::OldAcknowledgement) { world.term } else { DIVERGED.0 };
-                world.grants.acknowledge(term, id as u64, DIVERGED.1);
+                let term =
+                    if self.has(Bug::OldAcknowledgement) { world.term } else { DIVERGED_TERM };
+                world.grants.acknowledge(term, id as u64, DIVERGED_INDEX);
             }
             Action::Heartbeat(id) => {
                 world.nodes[id].answered = Some(world.tick);
@@ -395,7 +398,11 @@ impl Leases {
     /// has from the leader's log. Entries that are committed later only make an answer newer.
     fn answers<'a>(&'a self, world: &'a World, id: usize) -> impl Iterator<Item = u8> + 'a {
         let node = &world.nodes[id];
-        let last = if node.diverged { DIVERGED } else { (world.at(node.has).0, node.has.into()) };
+        let last = if node.diverged {
+            (DIVERGED_TERM, DIVERGED_INDEX)
+        } else {
+            (world.at(node.has).0, node.has.into())
+        };
         // The log of a rival ends with an entry of its own term.
         let lease = self.valid(world, id, last).filter(|_| world.rival != Some(id));
         lease.into_iter().flat_map(move |lease| {
@@ -431,7 +438,7 @@ impl Model for Leases {
             let diverged = self.diverged && contains(self.holders, id);
             let has = u8::from(!diverged);
             if diverged {
-                grants.acknowledge(DIVERGED.0, id as u64, DIVERGED.1);
+                grants.acknowledge(DIVERGED_TERM, id as u64, DIVERGED_INDEX);
             }
             Node {
                 has,

@@ -2,7 +2,7 @@
 
 use super::{
     rules::{
-        Answer, Batch, Claim, News, Number, Owner, Partition, Proposal, Records, Refusal, ShardId,
+        Answer, Chunk, Claim, News, Number, Owner, Partition, Proposal, Records, Refusal, ShardId,
         Table,
     },
     shard_state::{KEYS, KEYSPACE, Shard, WHOLE, index},
@@ -15,8 +15,8 @@ pub(crate) enum Bug {
     CopyOverOwned,
     /// A copy begins with what an earlier one left.
     CopyNotEmptied,
-    /// A batch can be missing.
-    BatchSkipped,
+    /// A chunk can be missing.
+    ChunkSkipped,
     /// Two leaders continue each other's copies.
     RunsMixed,
     /// The outcomes of writes stay at the source.
@@ -84,24 +84,24 @@ fn forget_numbers(table: &mut Table) {
 }
 
 impl Bug {
-    pub(crate) fn copy(bug: Option<Self>, table: &mut Table, mut batch: Batch) -> bool {
-        let part = batch.part;
+    pub(crate) fn copy(bug: Option<Self>, table: &mut Table, mut chunk: Chunk) -> bool {
+        let part = chunk.part;
         let row = table.rows.get(&part).cloned();
         if bug == Some(Self::CopyOverOwned) {
             table.rows.remove(&part);
         }
         if let Some(copy) = table.copies.get_mut(&part)
-            && batch.index > 0
+            && chunk.index > 0
         {
-            if bug == Some(Self::BatchSkipped) && batch.run == copy.run {
-                batch.index = batch.index.max(copy.batches);
-                copy.batches = batch.index;
+            if bug == Some(Self::ChunkSkipped) && chunk.run == copy.run {
+                chunk.index = chunk.index.max(copy.chunks);
+                copy.chunks = chunk.index;
             }
             if bug == Some(Self::RunsMixed) {
-                copy.run = batch.run;
+                copy.run = chunk.run;
             }
         }
-        let stored = table.copy(&batch).is_ok();
+        let stored = table.copy(&chunk).is_ok();
         table.rows.extend(row.map(|row| (part, row)));
         stored
     }

@@ -6,7 +6,7 @@ use std::{cell::RefCell, collections::HashMap};
 use super::{
     bugs::Bug,
     model::{Moves, World},
-    rules::{Access, Batch, Claim, Table},
+    rules::{Access, Chunk, Claim, Table},
     shard_state::{Shard, index},
 };
 
@@ -53,8 +53,8 @@ fn moves(model: &Moves, shards: &[Shard], key: usize) -> bool {
         let to = shards[target].table.me.shard;
         Bug::freeze(bug, &mut shards[source], part, to, revision);
         let complete = shards[source].proposal(part).map(|proposal| proposal.freeze.number);
-        let batch = Batch { part, run: u64::MAX, index: 0, complete };
-        Bug::copy(bug, &mut shards[target].table, batch);
+        let chunk = Chunk { part, run: u64::MAX, index: 0, complete };
+        Bug::copy(bug, &mut shards[target].table, chunk);
         talk(bug, &mut shards);
         only_server(&shards, key) == Some(target)
     })

@@ -31,20 +31,20 @@ const TWO: Moves = Moves {
     writes: 2,
     freezes: 2,
     runs: 2,
-    batches: 2,
+    chunks: 2,
     losses: &[],
     far: None,
     only: None,
 };
-const THREE: Moves = Moves { shards: 3, writes: 1, batches: 1, ..TWO };
+const THREE: Moves = Moves { shards: 3, writes: 1, chunks: 1, ..TWO };
 /// The source or the target of a move loses its data.
 const SOURCE_LOST: Moves = Moves { writes: 1, freezes: 1, runs: 1, losses: &[0], ..TWO };
 const TARGET_LOST: Moves = Moves { losses: &[1], ..SOURCE_LOST };
 /// The first owner loses its data twice.
-const LOST_TWICE: Moves = Moves { writes: 0, batches: 1, losses: &[0, 0], ..SOURCE_LOST };
+const LOST_TWICE: Moves = Moves { writes: 0, chunks: 1, losses: &[0, 0], ..SOURCE_LOST };
 
 /// "default" is spread. Both partitions leave, or one leaves and returns.
-const DEFAULT: Moves = Moves { keyspace: Keyspace::Default, writes: 1, batches: 1, ..TWO };
+const DEFAULT: Moves = Moves { keyspace: Keyspace::Default, writes: 1, chunks: 1, ..TWO };
 /// A spread meets moves of the whole keyspace.
 const SPREADING: Moves = Moves { keyspace: Keyspace::Spreading, ..DEFAULT };
 
@@ -107,13 +107,13 @@ fn more_happens_around_a_spread() {
 #[test]
 #[ignore = "takes a minute"]
 fn more_happens() {
-    explore("three shards, and more batches", Moves { batches: 2, ..THREE });
+    explore("three shards, and more chunks", Moves { chunks: 2, ..THREE });
     explore("the source, twice", LOST_TWICE);
     let far = Moves { far: Some(1), writes: 2, ..TARGET_LOST };
     explore("the target, which has far higher versions", far);
     explore(
         "the target, while the keyspace returns",
-        Moves { freezes: 2, runs: 2, batches: 1, ..TARGET_LOST },
+        Moves { freezes: 2, runs: 2, chunks: 1, ..TARGET_LOST },
     );
 }
 
@@ -125,7 +125,7 @@ fn planted_bugs_are_found() {
     for (bug, failure, model) in [
         (Bug::CopyOverOwned, LOST, TWO),
         (Bug::CopyNotEmptied, LOST, TWO),
-        (Bug::BatchSkipped, LOST, Moves { batches: 3, runs: 1, freezes: 1, ..TWO }),
+        (Bug::ChunkSkipped, LOST, Moves { chunks: 3, runs: 1, freezes: 1, ..TWO }),
         (Bug::RunsMixed, LOST, TWO),
         (Bug::OutcomesStay, TWICE, TWO),
         (Bug::FrozenTwice, TWO_OWNERS, TWO),

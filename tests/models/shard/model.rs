@@ -19,7 +19,7 @@ use super::{
     bugs::Bug,
     heal,
     judge::Promise,
-    rules::{Access, Answer, Batch, Claim, LOST_REVISIONS, News, Partition, Proposal, Sender},
+    rules::{Access, Answer, Chunk, Claim, LOST_REVISIONS, News, Partition, Proposal, Sender},
     shard_state::{KEYS, Shard, Values, WHOLE, cluster, covers, id, index},
 };
 
@@ -53,8 +53,8 @@ pub(crate) struct Moves {
     pub(crate) freezes: usize,
     /// The number of times that a leader begins to copy.
     pub(crate) runs: usize,
-    /// The number of batches in each run.
-    pub(crate) batches: usize,
+    /// The number of chunks in each run.
+    pub(crate) chunks: usize,
     /// The shards that can lose their data, in this order.
     pub(crate) losses: &'static [usize],
     /// This shard begins at a far higher revision than the others.
@@ -68,7 +68,7 @@ pub(crate) struct Moves {
 struct Run {
     source: Sender,
     part: Partition,
-    /// The records after each batch. The last one after a freeze has its number, and the outcomes.
+    /// The records after each chunk. The last one after a freeze has its number, and the outcomes.
     views: Vec<(Values, Option<(u64, u8)>)>,
 }
 
@@ -109,7 +109,7 @@ pub(crate) enum Action {
     Begin(usize, Partition),
     /// That leader looks at the records again.
     View(usize),
-    /// A batch arrives: shard, run, index.
+    /// A chunk arrives: shard, run, index.
     Copy(usize, usize, usize),
     /// The shard drops its copy.
     Drop(usize, Partition),
@@ -255,9 +255,9 @@ impl Moves {
         let (view, last) = views[index];
         let before = index.checked_sub(1).map_or([0; KEYS], |before| views[before].0);
         let complete = last.map(|(freeze, _)| freeze);
-        let batch = Batch { part, run: run as u64, index: index as u64, complete };
+        let chunk = Chunk { part, run: run as u64, index: index as u64, complete };
         let state = &mut world.shards[shard];
-        if !Bug::copy(self.bug, &mut state.table, batch) {
+        if !Bug::copy(self.bug, &mut state.table, chunk) {
             return false;
         }
         if index == 0 && self.bug != Some(Bug::CopyNotEmptied) {
@@ -417,7 +417,7 @@ impl Model for Moves {
         (0..self.shards).for_each(|shard| self.actions_of(world, shard, actions));
         actions.extend(world.claims.iter().map(|(to, claim)| Action::Admit(*to, *claim)));
         let runs = world.runs.iter().enumerate();
-        let runs = runs.filter(|(_, run)| run.views.len() < self.batches);
+        let runs = runs.filter(|(_, run)| run.views.len() < self.chunks);
         actions.extend(runs.map(|(run, _)| Action::View(run)));
         let Some(next) = self.losses.get(world.losses) else { return };
         // If all shards are lost at once, nobody knows that there was a keyspace.

@@ -114,7 +114,7 @@ impl Shard {
         view
     }
 
-    /// Stores a batch, which has only what differs between two views.
+    /// Stores a chunk, which has only what differs between two views.
     pub(crate) fn store(&mut self, part: Partition, before: Values, after: Values) {
         for key in self.reached(part).filter(|key| before[*key] != after[*key]) {
             self.values[key] = after[key];

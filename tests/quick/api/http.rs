@@ -112,6 +112,9 @@ async fn metrics_show_the_node_as_it_is_when_asked() {
         r#"larder_keyspace_hits_total{keyspace="other"} 8"#,
         r#"larder_keyspace_misses_total{keyspace="other"} 9"#,
         "larder_disk_bytes 4096",
+        "larder_disk_free_bytes 8192",
+        "larder_disk_headroom_bytes 2048",
+        "larder_disk_refusals_total 3",
     ] {
         assert!(text.lines().any(|l| l == line), "{line} is not in:\n{text}");
     }

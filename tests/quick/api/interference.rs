@@ -59,6 +59,7 @@ async fn node(secret: &str) -> Node {
                 session: None,
                 number: None,
                 answers: Vec::new(),
+                restored_metadata: 0,
                 operation: if SETS.contains(&key) {
                     let edit = Edit::Add(vec![value]);
                     Operation::Edit { key: key.into(), value_type: ValueType::Set, edit }

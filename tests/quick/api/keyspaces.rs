@@ -419,3 +419,30 @@ async fn limits_on_memory_are_set_shown_and_kept() {
     refused(&status, Code::ResourceExhausted, "NO_ROOM");
     server.stop().await;
 }
+
+#[tokio::test]
+async fn only_the_restore_of_an_administrator_exceeds_a_cap() {
+    const TOKEN: &str = "the-token-of-an-application";
+    let server = Node::start().await;
+    for name in ["a", "b"] {
+        let (cap_bytes, policy) = (64_000, pb::Policy::NoEviction.into());
+        let request = pb::CreateKeyspaceRequest { name: name.into(), cap_bytes, policy, shard: 0 };
+        server.keyspaces_client().create_keyspace(request).await.unwrap();
+        server.cache_client().set(set(name, "first", &"x".repeat(60_000))).await.unwrap();
+    }
+    let write = async |keyspace: &str, bytes: usize, metadata: u32| {
+        let mut request = tonic::Request::new(set(keyspace, "key", &"x".repeat(bytes)));
+        request.metadata_mut().insert("authorization", format!("Bearer {TOKEN}").parse().unwrap());
+        request.metadata_mut().insert("larder-restored-metadata", metadata.into());
+        server.cache_client().set(request).await
+    };
+    let no_room = |written: Result<_, Status>| {
+        refused(&written.unwrap_err(), Code::ResourceExhausted, "NO_ROOM");
+    };
+    // Without credentials, each client is an administrator.
+    no_room(write("a", 5_000, 500).await);
+    no_room(write("a", 6_000, u32::MAX).await);
+    write("a", 5_000, u32::MAX).await.unwrap();
+    server.access.set_tokens(&[TOKEN.to_owned()], &[]);
+    no_room(write("b", 5_000, u32::MAX).await);
+}

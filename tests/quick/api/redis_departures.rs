@@ -3,11 +3,15 @@
 // The runtime's clock is paused, so only the real one can end a test that hangs.
 #![allow(clippy::disallowed_methods)]
 
-use std::time::{Duration, Instant};
+use std::{
+    net::Shutdown,
+    time::{Duration, Instant},
+};
 
+use futures::FutureExt;
 use larder::api::grpc::Limits;
+use socket2::SockRef;
 use tokio::{
-    io::AsyncWriteExt,
     task::yield_now,
     time::{advance, pause, resume},
 };
@@ -72,7 +76,12 @@ async fn the_commands_of_a_client_that_has_gone_run_only_while_they_are_fresh() 
 
 /// Sends pops, and closes the client's side when they have waited for so long. Returns the client,
 /// and another one.
-async fn pop_and_close(server: &Server, pops: &str, waited: Duration) -> (Client, Client) {
+async fn pop_and_close(
+    server: &Server,
+    pops: &str,
+    waited: Duration,
+    how: Shutdown,
+) -> (Client, Client) {
     let (mut worker, mut other) = (Client::new(server).await, Client::new(server).await);
     server.cache.gate.add_permits(1);
     other.ask("RPUSH list a b c\r\nZADD sorted 1.5 a -inf b 3e-9 c", ":3\n:3").await;
@@ -81,16 +90,13 @@ async fn pop_and_close(server: &Server, pops: &str, waited: Duration) -> (Client
     worker.send(format!("{pops}\r\n").as_bytes()).await;
     until("the pop begins", || *server.cache.entered.borrow() > entered).await;
     advance(waited).await;
-    worker.0.shutdown().await.unwrap();
-    // The node has polled its sockets once it has counted this command.
-    let commands = server.metrics.redis.commands.get();
-    other.send(b"PING\r\n").await;
-    until("a poll", || server.metrics.redis.commands.get() > commands).await;
+    SockRef::from(&worker.0).shutdown(how).unwrap();
+    // The node goes on before it has polled its sockets, as after a stall.
     server.cache.gate.close();
+    until("a reply or the end", || worker.0.readable().now_or_never().is_some()).await;
+    resume();
     let is_closed = || server.metrics.encode().contains("larder_redis_connections_open 1");
     until("the connection ends", is_closed).await;
-    resume();
-    other.expect("+PONG\r\n", "PING").await;
     (worker, other)
 }
 
@@ -107,11 +113,18 @@ async fn a_pop_goes_back_if_its_client_has_given_up() {
         "RPOP list\r\nRPOP list\r\nLPOP none\r\nZPOPMIN sorted",
     ];
     let all = "*3 $1 a $1 b $1 c *6 $1 b $4 -inf $1 c $4 3e-9 $1 a $3 1.5 ".replace(' ', "\r\n");
-    for (pop, version) in pops.into_iter().flat_map(|pop| [(pop, 2), (pop, 3)]) {
+    // To a node that was stalled, a pop seems quick although its client has given up long ago.
+    let cases = [
+        (2, LONG, Shutdown::Write),
+        (3, LONG, Shutdown::Write),
+        (2, Duration::ZERO, Shutdown::Both),
+    ];
+    for (pop, (version, waited, how)) in
+        pops.into_iter().flat_map(|pop| cases.map(|case| (pop, case)))
+    {
         let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
-        let pop = format!("HELLO {version}\r\n{pop}");
-        let (worker, mut other) = pop_and_close(&server, &pop, LONG).await;
-        worker.read_to_end().await;
+        let pop = if version == 3 { format!("HELLO 3\r\n{pop}") } else { pop.to_owned() };
+        let (_worker, mut other) = pop_and_close(&server, &pop, waited, how).await;
         let (begun, mut found) = (Instant::now(), String::new());
         while found != all {
             assert!(begun.elapsed() < PATIENCE / 6, "{pop}: {found}");
@@ -124,7 +137,8 @@ async fn a_pop_goes_back_if_its_client_has_given_up() {
 #[tokio::test]
 async fn a_client_that_closes_its_side_at_once_gets_its_job() {
     let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
-    let (mut worker, mut other) = pop_and_close(&server, "LPOP list", Duration::ZERO).await;
+    let (mut worker, mut other) =
+        pop_and_close(&server, "LPOP list", Duration::ZERO, Shutdown::Write).await;
     worker.expect("$1\r\na\r\n", "the job").await;
     other.ask("LLEN list", ":2").await;
     server.stop().await;
@@ -133,7 +147,8 @@ async fn a_client_that_closes_its_side_at_once_gets_its_job() {
 #[tokio::test]
 async fn a_transaction_is_never_undone() {
     let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
-    let (_worker, mut other) = pop_and_close(&server, "MULTI\r\nLPOP list\r\nEXEC", LONG).await;
+    let (_worker, mut other) =
+        pop_and_close(&server, "MULTI\r\nLPOP list\r\nEXEC", LONG, Shutdown::Write).await;
     other.ask("RPUSH list d", ":3").await;
     server.stop().await;
 }
@@ -155,9 +170,32 @@ async fn a_late_pop_that_stays_is_answered_and_ends_its_pipeline() {
     ] {
         let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
         let pipeline = format!("{pop}\r\nPING\r\nSET marker old");
-        let (mut worker, mut other) = pop_and_close(&server, &pipeline, LONG).await;
+        let (mut worker, mut other) =
+            pop_and_close(&server, &pipeline, LONG, Shutdown::Write).await;
         worker.expect(reply, pop).await;
         other.ask("EXISTS marker", ":0").await;
         server.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_job_that_was_read_stays_taken_if_a_later_reply_is_refused() {
+    let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
+    let (mut worker, mut other) = (Client::new(&server).await, Client::new(&server).await);
+    server.cache.gate.add_permits(1);
+    other.ask("RPUSH list a b", ":2").await;
+    pause();
+    worker.send(b"LPOP list\r\nPING\r\nAPPEND later 1\r\n").await;
+    SockRef::from(&worker.0).shutdown(Shutdown::Write).unwrap();
+    server.cache.gate.add_permits(1);
+    until("the job", || worker.0.readable().now_or_never().is_some()).await;
+    advance(LONG / 2).await;
+    resume();
+    worker.expect("$1\r\na\r\n+PONG\r\n", "the job").await;
+    drop(worker);
+    server.cache.gate.close();
+    let is_closed = || server.metrics.encode().contains("larder_redis_connections_open 1");
+    until("the connection ends", is_closed).await;
+    other.ask("RPUSH list c", ":2").await;
+    server.stop().await;
 }

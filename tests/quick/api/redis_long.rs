@@ -212,8 +212,10 @@ async fn a_request_that_needs_too_much_memory_changes_nothing() {
     client
         .eval("for n = 1, 200 do redis.call('rpush', 'l', n .. ('x'):rep(2000)) end return 1")
         .await;
-    let reply = client.ask(&format!("SORT l ALPHA {} STORE out", "GET # ".repeat(5_000))).await;
-    assert!(reply.starts_with("-ERR") && reply.contains("MiB"), "{reply}");
+    for (gets, limit) in [(1_000, "MiB"), (5_000, "1000000 elements")] {
+        let reply = client.ask(&format!("SORT l ALPHA {} STORE out", "GET # ".repeat(gets))).await;
+        assert!(reply.starts_with("-ERR") && reply.contains(limit), "{reply}");
+    }
     client.exec((0..600).map(|n| format!("SETBIT bits:{n} 8000000 1"))).await;
     let reply = client.line().await;
     assert!(reply.starts_with("-ERR"), "{reply}");

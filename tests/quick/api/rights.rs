@@ -64,7 +64,8 @@ pub fn role(name: &str, rights: &str) -> String {
 }
 
 /// The methods that need the token of an administrator.
-const ADMIN: [&str; 19] = [
+const ADMIN: [&str; 20] = [
+    "Locks/GetHolder",
     "Keyspaces/CreateKeyspace",
     "Keyspaces/SetKeyspace",
     "Keyspaces/DropKeyspace",

@@ -326,6 +326,9 @@ impl FakeCluster {
             incarnation: "2f0c6c1e-6a0f-4c0e-9d0b-0d8f4c1f7f10".into(),
             boot_counter: 2,
             disk_bytes: 4096,
+            disk_free_bytes: 8192,
+            disk_headroom_bytes: 2048,
+            disk_refusals: 3,
             disk_hung_ms: 0,
             staleness: None,
             data_age: None,
@@ -463,8 +466,11 @@ impl ClusterView for Seat {
 
 #[async_trait]
 impl Messaging for Seat {
-    async fn publish(&self, published: &Published) {
-        self.published.lock().unwrap().push(published.clone());
+    async fn publish(&self, messages: Vec<Published>, _: bool) {
+        self.published.lock().unwrap().extend(messages.clone());
+        let delivery = |deliver: &Deliver| deliver(messages.clone());
+        let deliveries: Vec<_> = self.subscribers.lock().unwrap().iter().map(delivery).collect();
+        futures::future::join_all(deliveries).await;
     }
 
     fn on_published(&self, deliver: Deliver) {

@@ -101,19 +101,28 @@ async fn every_kind_of_write_runs_in_a_session() {
 
 /// Runs a workload on one key in sessions, and ends the leader. No request may fail.
 async fn with_a_failover(kind: WorkloadKind, end: fn(&mut Node)) -> (Cluster, bench::Report) {
+    with_an_ended_node(kind, false, end).await
+}
+
+/// With `spread`, each node has a connection, and a follower ends instead.
+async fn with_an_ended_node(
+    kind: WorkloadKind,
+    spread: bool,
+    end: fn(&mut Node),
+) -> (Cluster, bench::Report) {
     let mut cluster = Cluster::start(&Options::default()).await;
     let how = LarderOptions {
         endpoints: cluster.nodes.iter().map(Node::endpoint).collect(),
         keyspace: String::new(),
-        connections: 2,
-        spread: false,
+        connections: if spread { 3 } else { 2 },
+        spread,
         consistency: ReadConsistency::Linearizable,
         timeout: PATIENCE,
         keys: None,
     };
     let workload = Workload {
         kind,
-        get_ratio: 0.0,
+        get_ratio: 0.5,
         keys: 1,
         prefix: "key-".into(),
         distribution: Distribution::Uniform,
@@ -145,7 +154,7 @@ async fn with_a_failover(kind: WorkloadKind, end: fn(&mut Node)) -> (Cluster, be
     let (stop, on_progress) = (CancellationToken::new(), &mut |_: &bench::Progress| {});
     let failover = async {
         grows().await;
-        end(&mut cluster.nodes[leader]);
+        end(&mut cluster.nodes[if spread { (leader + 2) % 3 } else { leader }]);
         grows().await;
         stop.cancel();
     };
@@ -171,6 +180,29 @@ async fn clients_in_a_session_keep_waiting_for_a_lock_when_the_leader_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_in_a_session_leave_a_leader_that_hangs() {
     with_a_failover(WorkloadKind::Counter, |leader| signal("STOP", leader.pid())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spread_reads_and_writes_leave_a_follower_that_dies_or_hangs() {
+    with_an_ended_node(WorkloadKind::Mixed, true, Node::kill).await;
+    with_an_ended_node(WorkloadKind::Counter, true, |node| signal("STOP", node.pid())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_warns_where_its_figures_mislead() {
+    let cluster = one_node().await;
+    run(&cluster, GRPC, "keyspace create small --max-memory 1MiB").await;
+    let warns = async |flags: &str, text: &str| {
+        let report = report(&cluster, GRPC, flags, "/operations").await;
+        report["warnings"].to_string().contains(text)
+    };
+    assert!(warns("--workload cache --clients 4", "no fill lease").await);
+    assert!(!warns("--workload cache --clients 4 --exactly-once", "no fill lease").await);
+    assert!(warns("--rate 20", "do not extrapolate").await);
+    assert!(warns("--keyspace small --keys 100000 --clients 4", "measures evictions").await);
+    let cache = "--workload cache --keyspace small --keys 1000000 --clients 4 --evict";
+    assert!(warns(cache, "measures evictions").await);
+    assert!(!warns("--keyspace small --keys 100 --clients 4", "measures evictions").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use crate::harness::{Cluster, Node, Options};
+use crate::harness::{Cluster, Node, Options, larder};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -82,4 +82,15 @@ async fn an_ephemeral_node_is_a_new_member_at_each_start() {
     cluster.start_all();
     cluster.wait_ready().await;
     assert_eq!(cluster.client(0).get("key").await.unwrap().as_deref(), Some(&b"value"[..]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_needs_no_advertised_address() {
+    // As in a container whose port is published under another address.
+    let options = Options { nodes: 1, ..Options::with("--advertise-client", "127.0.0.1:1") };
+    let cluster = Cluster::start(&options).await;
+    let mut check = larder();
+    check.args(["check", "--timeout", "30s", "--endpoints", &cluster.nodes[0].endpoint()]);
+    let output = tokio::task::spawn_blocking(move || check.output().unwrap()).await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }

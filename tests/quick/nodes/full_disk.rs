@@ -252,3 +252,29 @@ async fn data_moves_away_from_a_full_disk_but_does_not_fill_one() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_show_the_space_until_writes_stop_and_refusals_of_redis_clients() {
+    let options = ["--disk-limit", "72Mi", "--snapshot-log-bytes", "1Mi"].map(String::from);
+    let cluster = Cluster::start(&Options { nodes: 1, args: options.into() }).await;
+    let node = &cluster.nodes[0];
+    let metric = async |name: &str| {
+        let (_, all) = node.http("/metrics").await.unwrap();
+        let value = all.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value.unwrap_or_else(|| panic!("no {name}")).parse::<u64>().unwrap()
+    };
+    store(&cluster, 32).await;
+    eventually("a gauge with the snapshot", PATIENCE, async || {
+        let (shown, used) = (metric("larder_disk_bytes").await, node.disk_bytes());
+        (shown.abs_diff(used) < 3 << 20).then_some(()).ok_or(format!("{shown} of {used} bytes"))
+    })
+    .await;
+    assert!(metric("larder_disk_headroom_bytes").await > 0);
+    occupy(&cluster, 56 - (node.disk_bytes() >> 20) as usize);
+    eventually("a refusal", PATIENCE, async || {
+        let _ = Redis::connect(&node.socket(3)).await?.ask(&["SET", "k", "v"]).await;
+        (metric("larder_disk_refusals_total").await > 0).then_some(()).ok_or("none".into())
+    })
+    .await;
+    assert!(metric("larder_disk_free_bytes").await > metric("larder_disk_headroom_bytes").await);
+}

@@ -133,10 +133,16 @@ async fn loading_a_missing_key_once(client: &Client) -> Done {
     let options = FillOptions {
         ttl: Ttl::After(Duration::from_secs(60)),
         refresh: Duration::from_secs(5), // one client renews it early, and nobody waits
+        max_wait: Some(Duration::from_secs(2)), // then the error has `is_max_wait`
         ..FillOptions::default()
     };
     let load = || async { Ok::<_, ClientError>("from the database") };
-    println!("{:?}", client.get_or_load("user:7", options, load).await?);
+    println!("{:?}", client.get_or_load_shared("user:7", options, load).await?);
+    let load = |missing: Vec<_>| async {
+        Ok::<_, ClientError>(missing.into_iter().map(|key| (key, "from one query")))
+    };
+    println!("{:?}", client.get_or_load_many(["user:7", "user:8"], options, load).await?);
+    println!("{:?}", client.load_stats());
     Ok(())
 }
 

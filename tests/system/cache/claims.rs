@@ -65,6 +65,63 @@ async fn a_thousand_clients_load_a_missing_key_once_while_the_leader_is_killed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn loading_thousands_of_keys_takes_rounds_and_stores_all() {
+    let cluster = Cluster::start(&Options::default()).await;
+    let client = client(&cluster);
+    let keys = |prefix: &'static str| (0..2000).map(move |number| format!("{prefix}{number}"));
+    let load = |keys: Vec<_>| async move {
+        Ok::<_, ClientError>(keys.into_iter().map(|key| (key, "loaded")).collect::<Vec<_>>())
+    };
+    let options = FillOptions { lease: PATIENCE, ..FillOptions::default() };
+    for _ in 0..2 {
+        assert_eq!(client.get_or_load_many(keys("a"), options, load).await.unwrap().len(), 2000);
+    }
+    assert_eq!(client.load_stats().hits, 2000);
+
+    // No node grants that many leases within a third of this one.
+    let options = FillOptions { lease: Duration::from_millis(3), ..options };
+    let fail = |keys: Vec<_>| async move {
+        Err::<Vec<(String, String)>, _>(ClientError::Invalid(keys.len().to_string()))
+    };
+    let first = client.get_or_load_many(keys("b"), options, fail).await.unwrap_err();
+    assert!(first.to_string().parse::<usize>().unwrap() < 2000, "{first}");
+}
+
+// On one thread, a caller that has counted its miss has also joined the load.
+#[tokio::test]
+async fn loading_shares_a_panic_and_refuses_a_loader_its_own_key() {
+    let cluster = Cluster::start(&Options::default()).await;
+    let client = client(&cluster);
+    let options = FillOptions { lease: PATIENCE, ..FillOptions::default() };
+    let mut callers = JoinSet::new();
+    for _ in 0..8 {
+        let client = client.clone();
+        callers.spawn(async move {
+            let load = || async {
+                while client.load_stats().misses < 8 {
+                    tokio::task::yield_now().await;
+                }
+                assert!(client.load_stats().misses < 8, "this loader panics");
+                Ok::<_, ClientError>("loaded")
+            };
+            client.get_or_load_shared("panics", options, load).await
+        });
+    }
+    while let Some(ended) = callers.join_next().await {
+        if let Ok(result) = ended {
+            assert_eq!(result.unwrap_err().reason(), "LOAD_ABORTED");
+        }
+    }
+    let stats = client.load_stats();
+    assert!(stats.loads <= 2 && stats.load_errors == stats.loads, "{stats:?}");
+
+    let own = || client.get_or_load("own", options, || async { Ok::<_, ClientError>("inner") });
+    let error = client.get_or_load("own", options, own).await.unwrap_err();
+    assert!(error.to_string().contains("would wait for itself"), "{error}");
+    assert_eq!(client.get_or_load("other", options, own).await.unwrap(), "inner");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn locks_exclude_each_other_while_leaders_are_killed() {
     let mut cluster = Cluster::start(&Options::default()).await;
     let client = client(&cluster);
@@ -157,14 +214,15 @@ async fn the_write_of_a_paused_holder_is_refused_and_its_command_ends() {
 async fn a_near_cache_is_never_staler_than_its_caller_allows() {
     const STALENESS: Duration = Duration::from_millis(500);
     let mut cluster = Cluster::start(&Options::default()).await;
-    let client = client(&cluster);
+    // The cache learns of another client's writes only by its watch.
+    let (once, client) = (client(&cluster).exactly_once(), client(&cluster));
     let options =
         NearOptions { prefix: "n".into(), max_staleness: STALENESS, ..Default::default() };
     let near = Arc::new(client.near_cache(options).await.unwrap());
     // The times at which the counter's values were acknowledged.
     let written = Arc::new(Mutex::new(vec![Instant::now()]));
     client.set("n", "0").await.unwrap();
-    let (stop, once) = (Arc::new(AtomicBool::new(false)), client.exactly_once());
+    let stop = Arc::new(AtomicBool::new(false));
     let reader = tokio::spawn({
         let (near, written, stop) = (Arc::clone(&near), Arc::clone(&written), Arc::clone(&stop));
         async move {

@@ -36,8 +36,8 @@ async fn each_consistency_on_each_node() {
         for writer in 0..3 {
             let written = format!("{round} by {writer}");
             let revision = set(&cluster.client(writer), &written).await.unwrap();
-            for ordinal in 0..3 {
-                let client = only(&cluster.nodes[ordinal]);
+            for (ordinal, node) in cluster.nodes.iter().enumerate() {
+                let client = only(node);
                 for consistency in
                     [Consistency::Unspecified, Consistency::Linearizable, Consistency::Lease]
                 {
@@ -58,16 +58,16 @@ async fn each_consistency_on_each_node() {
     // returns the written value.
     let before = set(&cluster.client(0), "before").await.unwrap();
     let mut waiting = JoinSet::new();
-    for ordinal in 0..3 {
-        let client = only(&cluster.nodes[ordinal]);
+    for node in &cluster.nodes {
+        let client = only(node);
         waiting.spawn(async move {
             let read = pb::ReadOptions { min_revision: before + 1, ..options(Consistency::Local) };
             client.read("", "key", read, PATIENCE).await.unwrap()
         });
     }
     eventually("local reads to be stale", PATIENCE, async || {
-        for ordinal in 0..3 {
-            let read = value(&only(&cluster.nodes[ordinal]), options(Consistency::Local)).await;
+        for node in &cluster.nodes {
+            let read = value(&only(node), options(Consistency::Local)).await;
             assert_eq!(read.unwrap(), "before");
         }
         Ok(())
@@ -81,10 +81,10 @@ async fn each_consistency_on_each_node() {
         assert_eq!((&*answer.value, answer.header.unwrap().revision), (&b"after"[..], after));
     }
     // A read at a revision that never comes waits until its deadline.
-    for ordinal in 0..3 {
+    for node in &cluster.nodes {
         let read = pb::ReadOptions { min_revision: after + 1000, ..options(Consistency::Local) };
         let short = Duration::from_millis(300);
-        let failure = only(&cluster.nodes[ordinal]).read("", "key", read, short).await.unwrap_err();
+        let failure = only(node).read("", "key", read, short).await.unwrap_err();
         assert!(matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded), "{failure}");
     }
 }

@@ -77,6 +77,24 @@ async fn gone(why: &str, pids: &[u32]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn every_node_shows_who_holds_a_lock() {
+    let cluster = Cluster::start(&Options::default()).await;
+    let show = ["lock", "job", "--holder", "--output", "json"];
+    assert_eq!(run(&cluster, &show).status.code(), Some(3), "the lock is free");
+    let (mut holder, _) = locked(&cluster, "1m", &cluster.folder("lock").join("pids")).await;
+    for node in &cluster.nodes {
+        let output = larder().args(show).env("LARDER_ENDPOINTS", node.endpoint()).output().unwrap();
+        let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(shown["address"].as_str().is_some_and(|ip| ip.starts_with("127.")), "{shown}");
+        assert!(shown["token"].as_u64() > Some(0), "{shown}");
+        assert!((1..=60_000).contains(&shown["expires_ms"].as_u64().unwrap()), "{shown}");
+    }
+    signal("TERM", holder.id());
+    holder.wait().unwrap();
+    assert_eq!(run(&cluster, &show).status.code(), Some(3), "the lock is free again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_command_never_outlives_its_lock() {
     let cluster = one_node().await;
     let note = cluster.folder("lock").join("pids");

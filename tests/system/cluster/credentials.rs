@@ -173,7 +173,8 @@ async fn a_token_that_is_commented_out_is_refused() {
 async fn a_token_is_rotated_as_the_manual_says() {
     let page = include_str!("../../../docs/security.md");
     let section = page.split("\n## ").find(|part| part.starts_with("Rotate credentials")).unwrap();
-    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let (on_hosts, _) = section.split_once("### Rotation on Kubernetes").unwrap();
+    let blocks = on_hosts.split("```").filter_map(|block| block.strip_prefix("sh\n"));
     let steps: Vec<&str> = blocks.collect();
     assert_eq!(steps.len(), 2, "one step adds a token, and one removes the old token");
 

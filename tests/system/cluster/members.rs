@@ -589,14 +589,19 @@ async fn a_learner_replaces_a_dead_voter_but_is_not_promoted_past_the_limit() {
         ordinals.iter().map(|ordinal| (*ordinal).to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(listed(&cluster.nodes).await, (of(&["0", "1", "2"]), of(&["3"])));
-    let refused = cli(&cluster.nodes, &["member", "promote", "3"]).await;
-    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
-    assert!(
-        said(&refused).contains("node 3 is not promoted")
-            && said(&refused).contains("raise --max-voters"),
-        "{}",
-        said(&refused)
-    );
+    // The command retries until its deadline, which may end an attempt before its reply.
+    let why = eventually("a refusal", SOON, async || {
+        let refused = cli(&cluster.nodes, &["member", "promote", "3"]).await;
+        let why = said(&refused);
+        assert!(!refused.status.success(), "{why}");
+        if why.contains("outcome of the change is unknown") {
+            return Err(why);
+        }
+        assert_eq!(refused.status.code(), Some(1), "{why}");
+        Ok(why)
+    })
+    .await;
+    assert!(why.contains("node 3 is not promoted") && why.contains("raise --max-voters"), "{why}");
     assert_eq!(listed(&cluster.nodes).await, (of(&["0", "1", "2"]), of(&["3"])));
 
     let dead = (cluster.leader().await + 1) % 3;

@@ -180,7 +180,7 @@ async fn no_request_waits_for_the_round_trips_of_others() {
     // A batch of transactions is always in flight.
     let (mut other, mut transactions) = (connect(&cluster.nodes[leader]).await, JoinSet::new());
     transactions.spawn(async move {
-        for unique in 1_000_000.. {
+        for unique in 1_000_000..usize::MAX {
             exchange(&mut other, XADD, unique).await;
         }
     });

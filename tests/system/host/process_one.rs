@@ -30,12 +30,12 @@ pub async fn sigterm_stops_it_cleanly() {
     cluster.start_all();
     cluster.wait_ready().await;
     cluster.client(0).set("key", "value").await.unwrap();
-    for ordinal in 0..3 {
-        signal("TERM", only_child(cluster.nodes[ordinal].pid()));
-        let exit = cluster.nodes[ordinal].exit(Duration::from_secs(20)).await;
+    for node in &mut cluster.nodes {
+        signal("TERM", only_child(node.pid()));
+        let exit = node.exit(Duration::from_secs(20)).await;
         assert_eq!(exit.code, Some(0), "said: {}", exit.log);
-        cluster.nodes[ordinal].start();
-        cluster.nodes[ordinal].wait_ready(Duration::from_secs(30)).await;
+        node.start();
+        node.wait_ready(Duration::from_secs(30)).await;
     }
     let read = async || cluster.client(0).get("key").await.map_err(|e| e.to_string());
     let value = eventually("the value", Duration::from_secs(10), read).await;

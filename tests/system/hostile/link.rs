@@ -55,7 +55,9 @@ async fn calls_that_are_never_finished() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_with_millions_of_empty_parts() {
     // An unoptimized encoder takes seconds for so many parts, so this repeats the bytes of one.
-    let words = Words { from: 0, words: vec![Bytes::new()] }.encode_to_vec().repeat(15_000_000);
+    let words = Words { tags: Bytes::new(), from: 0, words: vec![Bytes::new()] }
+        .encode_to_vec()
+        .repeat(15_000_000);
     let request = Some(call::Request::Publish(Words::default()));
     let mut publish = Call { request, ..Call::default() }.encode_to_vec();
     assert_eq!(publish.pop(), Some(0), "the length of the empty request");

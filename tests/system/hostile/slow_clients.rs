@@ -16,7 +16,8 @@ use crate::harness::{Cluster, PATIENCE, Redis, only, timed_out};
 
 const LARGE_BYTES: usize = 8 << 20;
 /// A slow client moves so many bytes in each step. A large value then takes 13 s.
-const STEP: (usize, Duration) = (32 * 1024, Duration::from_millis(50));
+const STEP_BYTES: usize = 32 * 1024;
+const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
 fn request(words: &[&str]) -> Vec<u8> {
     let mut request = Vec::new();
@@ -27,9 +28,9 @@ fn request(words: &[&str]) -> Vec<u8> {
 /// Sends a request and reads a large reply, and counts the steps.
 async fn transfer(address: String, request: Vec<u8>, steps: watch::Sender<usize>) -> Option<()> {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let (mut pace, mut buffer) = (interval(STEP.1), vec![0; STEP.0]);
-    let mut parts = request.chunks(STEP.0);
-    for _ in 0..LARGE_BYTES / STEP.0 {
+    let (mut pace, mut buffer) = (interval(STEP_INTERVAL), vec![0; STEP_BYTES]);
+    let mut parts = request.chunks(STEP_BYTES);
+    for _ in 0..LARGE_BYTES / STEP_BYTES {
         pace.tick().await;
         match parts.next() {
             Some(part) => stream.write_all(part).await.ok()?,

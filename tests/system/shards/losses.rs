@@ -309,12 +309,12 @@ async fn a_shard_that_is_being_founded_does_not_answer_for_shard_0() {
     all.shards[1].nodes.iter_mut().for_each(|node| node.wipe());
     all.shards[1].start_all();
     let first_answer = async |node| {
-        let (client, mut turns) = (all.shards[1].client(node), pace(2));
+        let (client, mut ticks) = (all.shards[1].client(node), pace(2));
         loop {
             if let Ok(found) = value(&client, "", "key").await {
                 return found;
             }
-            turns.tick().await;
+            ticks.tick().await;
         }
     };
     let answers = futures::future::join_all((0..3).map(first_answer));

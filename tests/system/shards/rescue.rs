@@ -62,6 +62,10 @@ async fn a_node_without_a_leader_and_its_directory_have_all_acknowledged_writes(
     let mut all = Installation::prepare(&[3], &args).started().await;
     let leader = all.shards[0].leader().await;
     fill(&all.at(0), "", 700).await;
+    eventually("the leader's snapshot", PATIENCE, async || {
+        ensure(all.shards[0].status(leader).await?.snapshot_index > 0, "it has none")
+    })
+    .await;
     Redis::connect(&all, 0).await.script("SET timed 1 EX 3600 => OK\nRPUSH list a b => 2").await;
     let begun = SystemClock::new().wall().0;
     only(&all.shards[0].nodes[leader]).set("last", "acknowledged").await.unwrap();

@@ -146,6 +146,13 @@ impl Redis {
         assert!(found == expected || is_the_error, "{command}: got {found}, expected {expected}");
     }
 
+    /// Reads a tracked key, so that only its next change invalidates it. A key that changes before
+    /// the node has noted the reply as sent stays tracked, and `PING` waits for that note.
+    pub async fn caches(&mut self, key: &str, expected: &str) {
+        self.is(&format!("GET {key}"), expected).await;
+        self.is("PING", "PONG").await;
+    }
+
     /// Runs lines of the form `COMMAND => REPLY`.
     pub async fn script(&mut self, lines: &str) {
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {

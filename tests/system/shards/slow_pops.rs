@@ -48,17 +48,33 @@ impl SlowShard {
         shard.wait_ready().await;
         let (mut worker, job) = (Redis::try_at(socket, "1").await.unwrap(), "j".repeat(bytes));
         worker.is(&format!("RPUSH queue {job}"), "1").await;
-        shard.converged().await;
-        let leader = shard.leader().await;
-        let followers = [1, 2].map(|step| (leader + step) % 3);
-        followers.iter().for_each(|node| self.machines[*node].set_syncs(Syncs::Hang));
+        let follower = self.hang().await;
         worker.send(pop).await;
         eventually("disks that hang beyond the deadline", PATIENCE, async || {
-            let hung_ms = shard.status(followers[0]).await?.disk_hung_ms;
+            let hung_ms = shard.status(follower).await?.disk_hung_ms;
             ensure(hung_ms >= ms, format!("{hung_ms} ms"))
         })
         .await;
         (worker, job)
+    }
+
+    /// Hangs the disks of both followers, and returns one of them.
+    async fn hang(&self) -> usize {
+        self.all.shards[1].converged().await;
+        let leader = self.all.shards[1].leader().await;
+        let followers = [1, 2].map(|step| (leader + step) % 3);
+        followers.iter().for_each(|node| self.machines[*node].set_syncs(Syncs::Hang));
+        followers[0]
+    }
+
+    /// Waits until the job is in the queue, although its pop is over, and takes it.
+    async fn assert_back(&self, socket: &str, job: &str) {
+        self.all.shards[1].wait_ready().await;
+        let mut other = Redis::try_at(socket, "1").await.unwrap();
+        // This write follows the pop in the log.
+        other.becomes("SET barrier 1", "OK").await;
+        other.becomes("LLEN queue", "1").await;
+        other.is("RPOP queue", job).await;
     }
 
     fn resume(&self) {
@@ -90,12 +106,20 @@ async fn the_job_of_a_late_pop_goes_back_if_its_worker_has_left() {
             let (worker, job) = shard.pop_slowly(&socket, pop).await;
             drop(worker);
             shard.resume();
-            shard.all.shards[1].wait_ready().await;
-            let mut other = Redis::try_at(&socket, "1").await.unwrap();
-            // This write follows the pop in the log.
-            other.becomes("SET barrier 1", "OK").await;
-            other.becomes("LLEN queue", "1").await;
-            other.is("RPOP queue", &job).await;
+            shard.assert_back(&socket, &job).await;
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_job_of_a_pop_that_outlasts_its_minute_goes_back() {
+    let shard = SlowShard::start().await;
+    let [blocking, plain] = [POPS[4], POPS[0]];
+    for (socket, pop) in shard.sockets().await.iter().zip([blocking, plain, plain]) {
+        let (mut worker, job) = shard.pop_slowly(socket, pop).await;
+        let reply = worker.read().await.unwrap().to_string();
+        assert!(reply.starts_with("-OUTCOMEUNKNOWN"), "{pop:?} at {socket}: {reply}");
+        shard.resume();
+        shard.assert_back(socket, &job).await;
     }
 }

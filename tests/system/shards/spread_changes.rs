@@ -215,14 +215,14 @@ async fn nothing_is_missed_or_repeated_while_partitions_move() {
         }
     };
     let reading = async {
-        let (mut turn, mut ticks) = (0, pace(300));
+        let (mut round, mut ticks) = (0, pace(300));
         while !has_moved.get() {
             ticks.tick().await;
-            assert_backup(&all.at(turn as u32 % 3)).await;
-            if keyspace(&all.at(turn as u32 % 3), "default").await.spread {
-                assert_scans(&all, turn).await;
+            assert_backup(&all.at(round as u32 % 3)).await;
+            if keyspace(&all.at(round as u32 % 3), "default").await.spread {
+                assert_scans(&all, round).await;
             }
-            turn += 1;
+            round += 1;
         }
     };
     let watching = watches.into_iter().map(|(start, tag)| watch_rounds(start, tag, &rounds));
@@ -339,12 +339,12 @@ async fn caches_follow_each_shard(all: &Installation) {
         // One pipeline writes on both shards. The next change of `low` has a far lower revision
         // than the other shard had then.
         let mut owner = Redis::connect(all, behind).await;
-        cache.is(&format!("GET {low}"), "first").await;
+        cache.caches(&low, "first").await;
         writer.send(&format!("SET {high} value\nDEL {low}")).await;
         writer.gets("OK").await;
         writer.gets("1").await;
         cache.gets(&format!("[invalidate [{low}]]")).await;
-        cache.is(&format!("GET {low}"), "nil").await;
+        cache.caches(&low, "nil").await;
         owner.is(&format!("SET {low} second"), "OK").await;
         cache.gets(&format!("[invalidate [{low}]]")).await;
 
@@ -440,6 +440,8 @@ async fn one_shard_has_the_same_rules() {
 
 async fn a_dead_shard_delays_no_other(all: &mut Installation) {
     let [alive, dead] = [tag_on(all, 0).await, tag_on(all, 2).await];
+    // The subscriber will begin at the last report of the dead shard. This listing renews it.
+    all.list(1).await.unwrap();
     all.shards[2].kill_all();
     let mut clients = [Redis::connect(all, 1).await, Redis::connect(all, 1).await];
     let mut subscriber = subscribe(all, 1).await;

@@ -76,9 +76,9 @@ fn assert_refused(node: &Node, command: &str, why: &str) {
 
 /// Waits until a command prints this text. Returns all that it prints.
 async fn comes_to_say(node: &Node, command: &str, text: &str) -> String {
-    let mut turns = pace(250);
+    let mut ticks = pace(250);
     eventually(&format!("larder {command} to say {text}"), 4 * PATIENCE, async || {
-        turns.tick().await;
+        ticks.tick().await;
         let said = says(node, command).await;
         if said.contains(text) { Ok(said) } else { Err(said) }
     })
@@ -93,11 +93,11 @@ async fn rebalanced(all: &Installation, active: u32) {
 
 /// Increments counters in many partitions until some work ends. No increment fails or is lost.
 async fn count_during(client: &Rpc, counters: &mut [i64], work: impl Future) {
-    let (has_ended, mut turns) = (Cell::new(false), pace(20));
+    let (has_ended, mut ticks) = (Cell::new(false), pace(20));
     let count = async {
         while !has_ended.get() {
             for (number, counter) in counters.iter_mut().enumerate() {
-                turns.tick().await;
+                ticks.tick().await;
                 *counter += 1;
                 let found =
                     client.send(within(PATIENCE, increment("", &format!("n{number}"), None))).await;

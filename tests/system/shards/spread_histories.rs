@@ -57,11 +57,11 @@ async fn run(length: Duration) {
     let (end, mut unused) = (Instant::now() + length, Fault::ALL.to_vec());
     unused.shuffle(&mut rng);
     // Each keyspace is spread, gathered, spread again, and so on.
-    let mut turns = [0_u32; 2];
+    let mut switches = [0_u32; 2];
     for name in NAMES {
         ask_for(&rig.all, name, None).await;
     }
-    while Instant::now() < end || !unused.is_empty() || turns.contains(&0) {
+    while Instant::now() < end || !unused.is_empty() || switches.contains(&0) {
         run_ahead(&rig.all, rng.random_range(0..3)).await;
         rig.round(&mut unused, &mut rng).await;
         clients.more("after the faults").await;
@@ -72,10 +72,10 @@ async fn run(length: Duration) {
             let at = NAMES.iter().position(|name| *name == progress.name).unwrap();
             // An operator may turn around before the last move.
             let is_time = progress.moves_left < 40 || length.is_zero() && unused.len() < 3;
-            let may_turn = turns[at] == 0 || !length.is_zero();
-            if is_time && may_turn && progress.undivided_keys.is_none() {
-                turns[at] += 1;
-                let shard = (turns[at] % 2 == 1).then_some(at as u32);
+            let may_switch = switches[at] == 0 || !length.is_zero();
+            if is_time && may_switch && progress.undivided_keys.is_none() {
+                switches[at] += 1;
+                let shard = (switches[at] % 2 == 1).then_some(at as u32);
                 ask_for(&rig.all, NAMES[at], shard).await;
             }
         }

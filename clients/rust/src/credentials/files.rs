@@ -66,7 +66,7 @@ pub fn check_token(token: &str) -> Result<(), &'static str> {
 
 /// The tokens in the text of a file, unchecked: its lines without comments and empty lines.
 pub fn tokens_in(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']).map(str::trim);
     lines.filter(|line| !line.is_empty() && !is_comment(line)).map(without_trailing_comment)
 }
 

@@ -15,6 +15,10 @@ use super::files::Identity;
 use crate::net::ClientTls;
 
 /// The only place that names the cryptography in use.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, which Larder does not promise"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

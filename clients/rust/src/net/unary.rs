@@ -15,7 +15,7 @@ use tonic::{
     codegen::http::uri::PathAndQuery,
 };
 
-use crate::proto::Unary;
+use crate::{proto::Unary, terms::RESTORED_METADATA_HEADER};
 
 /// A call that can be sent on any connection, and more than once.
 #[derive(Clone)]
@@ -23,12 +23,23 @@ pub struct UnaryCall {
     path: &'static str,
     message: Bytes,
     max_answer_bytes: usize,
+    restored_metadata: u32,
 }
 
 impl UnaryCall {
     /// An answer longer than `max_answer_bytes` is an error.
     pub fn new<Q: Unary>(request: &Q, max_answer_bytes: usize) -> Self {
-        Self { path: Q::PATH, message: request.encode_to_vec().into(), max_answer_bytes }
+        Self {
+            path: Q::PATH,
+            message: request.encode_to_vec().into(),
+            max_answer_bytes,
+            restored_metadata: 0,
+        }
+    }
+
+    /// The same call with [`RESTORED_METADATA_HEADER`], unless `bytes` is 0.
+    pub(crate) fn with_restored_metadata(self, bytes: u32) -> Self {
+        Self { restored_metadata: bytes, ..self }
     }
 
     /// The size of the encoded request.
@@ -51,6 +62,9 @@ impl UnaryCall {
         let mut request = Request::new(self.message);
         if let Some(limit) = limit {
             request.set_timeout(limit);
+        }
+        if self.restored_metadata > 0 {
+            request.metadata_mut().insert(RESTORED_METADATA_HEADER, self.restored_metadata.into());
         }
         let mut grpc = Grpc::new(channel).max_decoding_message_size(self.max_answer_bytes);
         grpc.ready().await.map_err(|error| {

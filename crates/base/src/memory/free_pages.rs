@@ -1,4 +1,7 @@
 //! Makes jemalloc return free pages to the system sooner than its background thread would.
+//!
+//! jemalloc keeps freed pages for half a second, in which apply can replace most of the data. So
+//! near its limit, a node returns them before each log entry.
 
 use std::sync::Once;
 

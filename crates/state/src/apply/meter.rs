@@ -16,6 +16,12 @@
 //!
 //! A *command* is one item of a log entry. A *write* is a transaction, or an operation outside of
 //! one.
+//!
+//! COPY and RENAME add only the source's name and version to the state hash, which already covers
+//! the value. So apply hashes only what it creates, and needs no limit on hashing.
+//!
+//! A full entry postpones its other commands, and the leader proposes these again. Rejecting them
+//! would make a result depend on the neighbours in an entry.
 
 use std::collections::BTreeMap;
 

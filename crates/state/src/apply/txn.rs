@@ -16,8 +16,15 @@ use super::{Change, METERED_LEVEL, Pass, Shared, data::check_type, forecast::For
 use crate::{
     Cause, Compare, DATABASES_LEVEL, HashedReadSet, LARGE_VALUES_LEVEL, ONE_ELEMENT_BYTES, Outcome,
     Position, Relation, ResultDigest, Test, Txn, TxnOperation, ValueType, database_id,
-    error::Rejection, fields::find, hash::EntryHash, hash_of_key, keyspace::Keyspace,
-    leases::Leases, map::Record, time::UnixMillis,
+    error::Rejection,
+    fields::find,
+    hash::EntryHash,
+    hash_of_key,
+    keyspace::Keyspace,
+    leases::Leases,
+    map::Record,
+    planted::{self, Bug},
+    time::UnixMillis,
 };
 
 /// The savepoint for a rollback: all that a transaction may change, as it was before.
@@ -105,7 +112,9 @@ impl Change<'_> {
         let Savepoint { keyspace, revision, hash, claims, changes } = before;
         (*self.keyspace, *self.revision, *self.hash, *self.claims) =
             (keyspace, revision, hash, claims);
-        self.history.truncate(changes);
+        if !planted::has(Bug::AbortedChanges) {
+            self.history.truncate(changes);
+        }
     }
 
     /// Runs the writes of an optimistic transaction. Its only result is their digest.

@@ -21,6 +21,8 @@ const HAS_ELEMENTS: u8 = 4;
 const HAS_NUMBER: u8 = 8;
 /// Answers to clients follow the operation.
 const HAS_ANSWERS: u8 = 16;
+/// The bytes of restored stream metadata precede the operation.
+const RESTORES: u8 = 32;
 
 /// Smallest encoded answer: two numbers and an empty answer.
 const LEAST_ANSWER_BYTES: u64 = 10;
@@ -40,7 +42,8 @@ pub fn encode_command(command: &Command) -> Bytes {
         | flag(command.operation.edits_hashes(), EDITS_HASHES)
         | flag(elements > 0, HAS_ELEMENTS)
         | flag(command.number.is_some(), HAS_NUMBER)
-        | flag(!answers.is_empty(), HAS_ANSWERS));
+        | flag(!answers.is_empty(), HAS_ANSWERS)
+        | flag(command.restored_metadata > 0, RESTORES));
     out.varint(command.keyspace.into());
     if elements > 0 {
         out.varint(elements as u64);
@@ -54,6 +57,9 @@ pub fn encode_command(command: &Command) -> Bytes {
         out.u64_le(number.start);
         out.varint(number.number);
         out.varint(number.term);
+    }
+    if command.restored_metadata > 0 {
+        out.varint(command.restored_metadata.into());
     }
     command.operation.put(&mut out);
     if !answers.is_empty() {
@@ -75,7 +81,8 @@ pub fn encode_command(command: &Command) -> Bytes {
 pub fn decode_command(bytes: Bytes) -> Result<Command, DecodeError> {
     let mut reader = Reader::new("command", bytes);
     let head = Head::read(&mut reader)?;
-    let Head { edits_hashes, elements, keyspace, session, number, has_answers } = head;
+    let Head { edits_hashes, elements, keyspace, session, number, restored_metadata, has_answers } =
+        head;
     let operation = get_operation(&mut reader)?;
     let answers = if has_answers { get_answers(&mut reader)? } else { Vec::new() };
     if has_answers && answers.is_empty() {
@@ -85,7 +92,7 @@ pub fn decode_command(bytes: Bytes) -> Result<Command, DecodeError> {
         return Err(reader.inconsistent("its flags do not match its operation"));
     }
     reader.finish()?;
-    Ok(Command { keyspace, session, number, operation, answers })
+    Ok(Command { keyspace, session, number, operation, answers, restored_metadata })
 }
 
 /// What precedes a command's operation.
@@ -95,13 +102,14 @@ struct Head {
     keyspace: u32,
     session: Option<SessionId>,
     number: Option<WriteNumber>,
+    restored_metadata: u32,
     has_answers: bool,
 }
 
 impl Head {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         reader.version(VERSION)?;
-        let known = HAS_SESSION | EDITS_HASHES | HAS_ELEMENTS | HAS_NUMBER | HAS_ANSWERS;
+        let known = HAS_SESSION | EDITS_HASHES | HAS_ELEMENTS | HAS_NUMBER | HAS_ANSWERS | RESTORES;
         let flags = reader.flags(known)?;
         let has = |flag| flags & flag != 0;
         let head = Self {
@@ -110,10 +118,14 @@ impl Head {
             elements: if has(HAS_ELEMENTS) { reader.varint_u32()? as usize } else { 0 },
             session: has(HAS_SESSION).then(|| get_session(reader)).transpose()?,
             number: has(HAS_NUMBER).then(|| get_number(reader)).transpose()?,
+            restored_metadata: if has(RESTORES) { reader.varint_u32()? } else { 0 },
             has_answers: has(HAS_ANSWERS),
         };
         if has(HAS_ELEMENTS) && head.elements == 0 {
             return Err(reader.inconsistent("it announces elements and has none"));
+        }
+        if has(RESTORES) && head.restored_metadata == 0 {
+            return Err(reader.inconsistent("it announces restored metadata and has none"));
         }
         Ok(head)
     }

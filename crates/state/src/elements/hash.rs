@@ -4,6 +4,7 @@
 //! only concatenates the elements. A field's deadline follows these bytes, except in a
 //! [`LargeField`]. Each new field gets the next score, so `by_score` keeps the order of insertion.
 
+use crate::optimistic_txn::repeatable::TtlClocks;
 use std::cmp::Ordering;
 
 use bytes::{Bytes, BytesMut};
@@ -127,7 +128,7 @@ impl Elements {
 
     /// Sets the TTL of a field, and its value if one is given. A deadline that has passed removes
     /// the field. Returns whether a value was given for a missing field.
-    fn put(&mut self, name: &[u8], value: Option<&[u8]>, ttl: Ttl, clock: UnixMillis) -> bool {
+    fn put(&mut self, name: &[u8], value: Option<&[u8]>, ttl: Ttl, clocks: TtlClocks) -> bool {
         let present = self.named(name).cloned();
         let before = present.as_ref().and_then(Element::as_field);
         // A large field that only gets a new deadline shares its bytes with the old element.
@@ -135,11 +136,11 @@ impl Elements {
         let Some(value) = value.or(before.map(|(field, _)| field.value)) else { return false };
         let deadline = match ttl {
             Ttl::Never => None,
-            Ttl::After(ms) => Some(UnixMillis(clock.0.saturating_add_unsigned(ms))),
+            Ttl::After(ms) => Some(UnixMillis(clocks.now.0.saturating_add_unsigned(ms))),
             Ttl::At(at) => Some(at),
             Ttl::Keep => before.and_then(|(_, deadline)| deadline),
         };
-        if deadline.is_some_and(|deadline| deadline <= clock) {
+        if deadline.is_some_and(|deadline| deadline <= clocks.passed_until) {
             self.remove_member(name);
         } else if let Some(large) = kept {
             if large.deadline != deadline {
@@ -188,7 +189,7 @@ impl HashEdit {
     pub(crate) fn apply_to(
         &self,
         hash: &mut Elements,
-        clock: UnixMillis,
+        clocks: TtlClocks,
     ) -> Result<i64, Rejection> {
         let count = hash.len() as i64;
         let set = |hash: &mut Elements, name: &[u8], value: &[u8]| {
@@ -215,7 +216,7 @@ impl HashEdit {
             Self::Put(fields) => {
                 let mut new = 0;
                 for (name, value, ttl) in fields {
-                    new += i64::from(hash.put(name, value.as_deref(), *ttl, clock));
+                    new += i64::from(hash.put(name, value.as_deref(), *ttl, clocks));
                 }
                 Ok(new)
             }

@@ -138,7 +138,7 @@ mod tests {
             for deadline in [Some(UnixMillis(7)), Some(UnixMillis(9)), None] {
                 let (before, ttl) = (hash.clone(), deadline.map_or(Ttl::Never, Ttl::At));
                 let edit = HashEdit::Put(vec![("f".into(), None, ttl)]);
-                edit.apply_to(&mut hash, UnixMillis(0)).unwrap();
+                edit.apply_to(&mut hash, Default::default()).unwrap();
                 let address = |hash: &Elements| hash.field(b"f").unwrap().as_ptr();
                 assert_eq!(address(&hash) == address(&before), is_large);
                 hash.reallocate(0, &mut Moved::default());

@@ -52,8 +52,8 @@ impl Summary {
         let soonest = self.soonest.map_or(0, |at| at.0 as u64);
         buffer[0] = self.value_type as u8;
         let numbers = [self.count, self.counted, self.digest, soonest];
-        for (part, number) in buffer[1..].chunks_exact_mut(8).zip(numbers) {
-            part.copy_from_slice(&number.to_le_bytes());
+        for (part, number) in buffer[1..].as_chunks_mut().0.iter_mut().zip(numbers) {
+            *part = number.to_le_bytes();
         }
         if self.soonest.is_some() { buffer } else { &buffer[..Self::BYTES] }
     }

@@ -46,9 +46,9 @@ pub(crate) struct Trees {
     pub(crate) expiring: Queue,
     /// The order of the next new key.
     pub(crate) next: u64,
-    /// Chooses the queue if both may give a victim. Each turn adds the length of the expiring
-    /// queue; when the sum reaches the length of both, that queue has the turn.
-    pub(crate) turn: u64,
+    /// Chooses the queue if both may give a victim. Each choice adds the length of the expiring
+    /// queue; when the sum reaches the length of both, that queue is chosen.
+    pub(crate) credit: u64,
     /// How a partition came to this shard. Unused in undivided trees.
     pub(crate) arrival: Arrival,
     pub(super) usage: Usage,
@@ -117,6 +117,12 @@ impl Trees {
             }
         }
         false
+    }
+
+    /// Whether the mark of a key is below its highest value. `None` if the key is not here.
+    pub(super) fn is_raisable(&self, order: u64) -> Option<bool> {
+        let found = self.lasting.records.get(order).or_else(|| self.expiring.records.get(order));
+        found.map(|(_, mark)| mark < MARK_MAX)
     }
 
     /// The elements of the key with this order, to add those from a snapshot.
@@ -278,14 +284,14 @@ impl Trees {
         spared: impl Fn(&Record) -> bool + Copy,
         most: usize,
     ) -> Option<Record> {
-        let Self { lasting, expiring, turn, .. } = self;
+        let Self { lasting, expiring, credit, .. } = self;
         if needs_deadline {
             return expiring.victim(spared, most);
         }
         let (few, all) = (expiring.records.len() as u64, self.map.len() as u64);
-        *turn = turn.saturating_add(few);
-        if *turn >= all {
-            *turn = turn.saturating_sub(all);
+        *credit = credit.saturating_add(few);
+        if *credit >= all {
+            *credit = credit.saturating_sub(all);
             expiring.victim(spared, most).or_else(|| lasting.victim(spared, most))
         } else {
             lasting.victim(spared, most).or_else(|| expiring.victim(spared, most))
@@ -296,15 +302,15 @@ impl Trees {
     /// without a mark. So every key is visited equally often, as in one queue. Returns `None` if a
     /// queue is empty, or after as many keys as one sweep may pass.
     pub(super) fn victim_of_both(&mut self, spared: impl Fn(&Record) -> bool) -> Option<Record> {
-        let Self { lasting, expiring, turn, .. } = self;
+        let Self { lasting, expiring, credit, .. } = self;
         let (few, all) = (expiring.records.len() as u64, self.map.len() as u64);
         let mut passed = 0;
         while 0 < few && few < all && passed < MOST_SWEPT.min(self.map.len() * ROUNDS) {
             // Growing strides keep the proportion, and pass many marked keys quickly.
             let stride = 1 + passed / 8;
-            *turn = turn.saturating_add(few * stride as u64);
-            let share = stride.min((*turn / all) as usize);
-            *turn %= all;
+            *credit = credit.saturating_add(few * stride as u64);
+            let share = stride.min((*credit / all) as usize);
+            *credit %= all;
             for (queue, keys) in [(&mut *expiring, share), (&mut *lasting, stride - share)] {
                 match queue.records.sweep_within(queue.hand, keys) {
                     Ok(victim) => {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::garbage::Dismantle;
 
-/// Records per chunk of a sweep's budget. The budget counts records and not leaves, because leaf
+/// Records per chunk of a sweep's limit. The limit counts records and not leaves, because leaf
 /// boundaries differ between nodes but victims must not.
 pub(super) const CHUNK: usize = 64;
 
@@ -167,19 +167,18 @@ impl OrderQueue {
         Some((next.order(), next.clone()))
     }
 
-    /// Like [`Self::sweep`] for `budget` records.
+    /// Like [`Self::sweep`] for `limit` records.
     ///
     /// # Errors
     /// The place of the hand, if all of them had a mark.
-    pub(crate) fn sweep_within(&mut self, mut hand: u64, mut budget: usize) -> Result<Record, u64> {
-        while budget > 0 && self.len() > 0 {
+    pub(crate) fn sweep_within(&mut self, mut hand: u64, mut limit: usize) -> Result<Record, u64> {
+        while limit > 0 && self.len() > 0 {
             let (leaf, next) = self.0.leaf_and_next(hand);
             let start = leaf.find(hand).unwrap_or_else(|at| at);
-            // Bit masks over the leaf: `window` has the records from the hand on that the budget
+            // Bit masks over the leaf: `window` has the records from the hand on that the limit
             // covers, `candidates` those without a mark, and `passed` those before the first
             // candidate.
-            let window =
-                below(leaf.records.len().min(start.saturating_add(budget))) & !below(start);
+            let window = below(leaf.records.len().min(start.saturating_add(limit))) & !below(start);
             let marked = leaf.low | leaf.high;
             let candidates = window & !marked;
             let passed = window & below(candidates.trailing_zeros() as usize);
@@ -195,9 +194,9 @@ impl OrderQueue {
                 return Ok(record);
             }
             let passed = passed.count_ones() as usize;
-            budget -= passed;
+            limit -= passed;
             // The last place is replicated state, so it must not depend on the bounds of leaves.
-            hand = match budget {
+            hand = match limit {
                 0 => self.0.leaf(hand).order(start + passed - 1) + 1,
                 _ => next.unwrap_or(0),
             };

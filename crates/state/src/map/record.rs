@@ -7,6 +7,9 @@
 //!
 //! A value of some kilobytes or more is [shared](is_shared): it has an allocation of its own, so a
 //! record with another key, deadline or version does not copy it.
+//!
+//! The overhead of that allocation is not counted towards the max memory, because counting it would
+//! evict keys at an upgrade. It comes from the node's reserve of memory.
 
 use std::{borrow::Cow, fmt, num::NonZeroU64};
 

@@ -23,6 +23,7 @@ use crate::{
     limits::{validate_elements, validate_field_ttl},
     map::Record,
     operation::row,
+    optimistic_txn::repeatable::TtlClocks,
     time::UnixMillis,
 };
 
@@ -208,6 +209,10 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
 }
 
 impl Change<'_> {
+    fn ttl_clocks(&self) -> TtlClocks {
+        TtlClocks { now: self.ttl_clock, passed_until: self.passed_until() }
+    }
+
     /// Applies an edit to a hash in either representation, or to a missing key.
     fn edit_hash(&mut self, key: &[u8], edit: &HashEdit) -> Result<Outcome, Rejection> {
         let current = self.current(key);
@@ -266,10 +271,10 @@ impl Change<'_> {
         self.count_elements(Some(&current), edit.payload_bytes());
         // As in a packed hash, a write counts even if the value stays the same.
         let writes = !matches!(edit, HashEdit::Delete(_) | HashEdit::Put(_));
-        let clock = self.passed_until();
+        let clocks = self.ttl_clocks();
         let mut result = 0;
         self.change_elements(key, ValueType::LargeHash, Some(current), writes, |hash| {
-            result = edit.apply_to(hash, clock)?;
+            result = edit.apply_to(hash, clocks)?;
             Ok(CollectionResult::default())
         })?;
         Ok(Outcome::HashEdited { result })
@@ -286,7 +291,7 @@ impl Change<'_> {
         let mut fields = Elements::of_hash(current.map_or(b"", Record::value));
         edit.count_retimed(key, &fields, self.meter)?;
         let before = fields.summary();
-        let result = edit.apply_to(&mut fields, self.passed_until())?;
+        let result = edit.apply_to(&mut fields, self.ttl_clocks())?;
         let packed = fields.pack_hash().filter(|packed| packed.len() <= MAX_PACKED_HASH_BYTES);
         let deadline = current.and_then(Record::deadline).map(UnixMillis);
         match packed {

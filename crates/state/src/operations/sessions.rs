@@ -2,7 +2,7 @@
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    Command, Operation, Outcome, SESSION_IDLE_MS, Touched,
+    Command, MAX_SESSION_IDLE_MS, MIN_SESSION_IDLE_MS, Operation, Outcome, Touched,
     apply::Context,
     codec::{
         DecodeError,
@@ -26,7 +26,7 @@ impl<'a> Alone<'a> for row::OpenSession<'a> {
         if *self.session == 0 {
             return Err(Error::Invalid("a new session has the id 0; choose a random one".into()));
         }
-        let (idle_ms, (least, _, most)) = (self.idle_ms, SESSION_IDLE_MS);
+        let (idle_ms, least, most) = (self.idle_ms, MIN_SESSION_IDLE_MS, MAX_SESSION_IDLE_MS);
         if (least..=most).contains(idle_ms) {
             return Ok(());
         }

@@ -14,7 +14,7 @@ use crate::{
     shards::{
         RESIDENT_LEVEL,
         codec::{
-            get_addresses, get_batch, get_shard, get_step, put_addresses, put_batch, put_step,
+            get_addresses, get_chunk, get_shard, get_step, put_addresses, put_chunk, put_step,
         },
     },
     write_size::validate_payload,
@@ -83,36 +83,36 @@ impl<'a> Alone<'a> for row::Step<'a> {
 
 impl<'a> Alone<'a> for row::Copy<'a> {
     fn form(&self) -> usize {
-        self.batch.partition().is_some().into()
+        self.chunk.partition().is_some().into()
     }
 
     fn level_of_parts(&self) -> u32 {
-        self.batch.partition().map_or(1, |_| SPREAD_LEVEL)
+        self.chunk.partition().map_or(1, |_| SPREAD_LEVEL)
     }
 
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts::admin_only(self.batch.bytes())
+        AloneFacts::admin_only(self.chunk.bytes())
     }
 
     fn longest(&self) -> crate::Longest {
-        self.batch.longest()
+        self.chunk.longest()
     }
 
     fn check(&self, command: &Command) -> Result<()> {
-        validate_payload("copy", self.batch.bytes(), self.batch.longest())?;
+        validate_payload("copy", self.chunk.bytes(), self.chunk.longest())?;
         check_no_session(command)
     }
 
     fn put(&self, out: &mut Writer) {
-        put_batch(out, self.batch);
+        put_chunk(out, self.chunk);
     }
 
     fn get(reader: &mut Reader, form: usize) -> Result<Operation, DecodeError> {
-        get_batch(reader, form == 1).map(|batch| Operation::Copy(Box::new(batch)))
+        get_chunk(reader, form == 1).map(|chunk| Operation::Copy(Box::new(chunk)))
     }
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
-        context.machine.store_batch(self.batch, context.hash)
+        context.machine.store_chunk(self.chunk, context.hash)
     }
 }
 

@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{Alone, AloneFacts, Group, SEARCH_COST, TableChange};
 use crate::{
     CollectionQuery, Command, Edit, Longest, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES,
-    MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, Operation, Outcome, Relation, Right, Touched, ValueLimit,
-    Wanted,
+    MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, MESSAGES_LEVEL, Messages, Operation, Outcome, Relation,
+    Right, Touched, ValueLimit, Wanted,
     apply::{Change, Context},
     codec::{
         DecodeError, flag, get_optional, get_query, put_optional, put_query,
@@ -58,6 +58,7 @@ const TEST_FIELDS: u8 = 8;
 const HAS_FROM: u8 = 1;
 const HAS_UNTIL: u8 = 2;
 const HAS_STAGED: u8 = 4;
+const HAS_MESSAGES: u8 = 8;
 
 /// Smallest encoded operation: its number.
 pub(super) const LEAST_OPERATION_BYTES: u64 = 1;
@@ -85,6 +86,9 @@ pub struct Txn {
     /// The id of [staged](Operation::Stage) operations, which run before `then`. Only with
     /// `hashed_reads`.
     pub staged: Option<u64>,
+    /// What it publishes if its conditions hold. Only with `hashed_reads`. Boxed, because every
+    /// operation has the size of a transaction.
+    pub messages: Option<Box<Messages>>,
 }
 
 /// The condition that nobody has changed some keys since a revision. It takes 8 bytes for each key,
@@ -295,6 +299,9 @@ impl<'a> Group<'a> for row::Txn<'a> {
 
     /// A hashed read set needs level 3, and a test of fields level 2.
     fn level(&self) -> u32 {
+        if self.txn.messages.is_some() {
+            return MESSAGES_LEVEL;
+        }
         if self.txn.hashed_reads.is_some() {
             return 3;
         }
@@ -366,7 +373,7 @@ impl<'a> Group<'a> for row::Txn<'a> {
             }
         }
         txn.check_large(ValueLimit::MOST)?;
-        if txn.then.is_empty() && txn.otherwise.is_empty() && txn.staged.is_none() {
+        if txn.operations().next().is_none() && txn.staged.is_none() && txn.messages.is_none() {
             return Err(Error::Invalid(
                 "the transaction has no operations; add at least one to a branch".into(),
             ));
@@ -408,12 +415,13 @@ impl<'a> Group<'a> for row::Txn<'a> {
     /// absent; 3 version: relation, version; 4 value: relation, value; 5 unchanged: version; 6 the
     /// same with a deadline; 7 locked: token; 8 fields: count, each a name, flags (1: present) and
     /// \[value\]) and its key; operations, where 0 is Get: key, and 255 Query: key, look. With
-    /// `hashed_reads`, this comes first: flags (1: from, 2: until, 4: staged), \[id of the staged
-    /// operations\], revision, \[from\], \[until\], count, hashes of keys (8 bytes each).
+    /// `hashed_reads`, this comes first: flags (1: from, 2: until, 4: staged, 8: messages), \[id of
+    /// the staged operations\], revision, \[from\], \[until\], count, hashes of keys (8 bytes
+    /// each), \[messages\].
     fn put(&self, out: &mut Writer) {
         let txn = self.txn;
         if let Some(hashed_reads) = &txn.hashed_reads {
-            put_hashed_reads(out, hashed_reads, txn.staged);
+            put_hashed_reads(out, hashed_reads, txn);
         }
         for count in [txn.compares.len(), txn.then.len(), txn.otherwise.len()] {
             out.varint(count as u64);
@@ -426,11 +434,8 @@ impl<'a> Group<'a> for row::Txn<'a> {
     }
 
     fn get(reader: &mut Reader, form: usize) -> Result<Operation, DecodeError> {
-        let (hashed_reads, staged) = match form {
-            HASHED_READS_FORM => get_hashed_reads(reader)
-                .map(|(hashed_reads, staged)| (Some(hashed_reads), staged))?,
-            _ => (None, None),
-        };
+        let head =
+            if form == HASHED_READS_FORM { get_hashed_reads(reader)? } else { Txn::default() };
         let [count, then, otherwise] = get_counts(reader)?;
         let mut compares = Vec::with_capacity(count.min(MAX_TXN_OPERATIONS));
         for _ in 0..count {
@@ -440,7 +445,7 @@ impl<'a> Group<'a> for row::Txn<'a> {
         let then = get_branch(reader, then)?;
         let otherwise = get_branch(reader, otherwise)?;
         let independent = form == INDEPENDENT_FORM;
-        Ok(Operation::Txn(Txn { compares, then, otherwise, independent, hashed_reads, staged }))
+        Ok(Operation::Txn(Txn { compares, then, otherwise, independent, ..head }))
     }
 
     fn expected_outcome(&self) -> fn(&Outcome) -> bool {
@@ -535,23 +540,26 @@ pub fn bytes_of_fields(fields: &[(Bytes, Option<Bytes>)]) -> usize {
     fields.iter().map(bytes).sum()
 }
 
-fn put_hashed_reads(out: &mut Writer, hashed_reads: &HashedReadSet, staged: Option<u64>) {
+fn put_hashed_reads(out: &mut Writer, hashed_reads: &HashedReadSet, txn: &Txn) {
     let HashedReadSet { since, from, until, keys } = hashed_reads;
     let has_from = *from != UnixMillis::default();
     out.u8(flag(has_from, HAS_FROM)
         | flag(until.is_some(), HAS_UNTIL)
-        | flag(staged.is_some(), HAS_STAGED));
-    put_optional(out, staged);
+        | flag(txn.staged.is_some(), HAS_STAGED)
+        | flag(txn.messages.is_some(), HAS_MESSAGES));
+    put_optional(out, txn.staged);
     out.varint(*since);
-    for time in [Some(*from).filter(|_| has_from), *until].into_iter().flatten() {
+    for time in [has_from.then_some(*from), *until].into_iter().flatten() {
         out.signed(time.0);
     }
     out.varint(keys.len() as u64);
     keys.iter().for_each(|key| out.u64_le(*key));
+    txn.messages.iter().for_each(|messages| messages.put(out));
 }
 
-fn get_hashed_reads(reader: &mut Reader) -> Result<(HashedReadSet, Option<u64>), DecodeError> {
-    let flags = reader.flags(HAS_FROM | HAS_UNTIL | HAS_STAGED)?;
+/// Returns a transaction with the fields that only this form has.
+fn get_hashed_reads(reader: &mut Reader) -> Result<Txn, DecodeError> {
+    let flags = reader.flags(HAS_FROM | HAS_UNTIL | HAS_STAGED | HAS_MESSAGES)?;
     let staged = get_optional(reader, flags & HAS_STAGED != 0)?;
     let since = reader.varint()?;
     let mut time = |flag| (flags & flag != 0).then(|| reader.signed().map(UnixMillis)).transpose();
@@ -560,7 +568,9 @@ fn get_hashed_reads(reader: &mut Reader) -> Result<(HashedReadSet, Option<u64>),
         return Err(reader.inconsistent("it announces a time from which it holds, and has none"));
     }
     let keys = (0..reader.count(8)?).map(|_| reader.u64_le()).collect::<Result<_, _>>()?;
-    Ok((HashedReadSet { since, from, until, keys }, staged))
+    let messages = (flags & HAS_MESSAGES != 0).then(|| Messages::get(reader)).transpose()?;
+    let hashed_reads = Some(HashedReadSet { since, from, until, keys });
+    Ok(Txn { hashed_reads, staged, messages: messages.map(Box::new), ..Txn::default() })
 }
 
 fn put_test(out: &mut Writer, test: &Test) {

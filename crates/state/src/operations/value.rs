@@ -522,7 +522,7 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
             }
             return Ok(Outcome::Touched { existed: false, deadline: None, value: None });
         };
-        change.check_returned(Some(&current).filter(|_| return_value))?;
+        change.check_returned(return_value.then_some(&current))?;
         let before = current.deadline().map(UnixMillis);
         let deadline = match self.change {
             TtlChange::Set(ms) => Some(change.after(*ms)),

@@ -3,7 +3,8 @@
 //!
 //! The copy decides all that depends on the clock. A deadline that has passed there becomes
 //! [`PASSED`], and no other one passes while the transaction runs. A key whose new deadline comes
-//! before the commit expires right after it.
+//! before the commit expires right after it. Running the transaction again at the later clock would
+//! starve one whose deadline is nearer than a commit.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -15,9 +16,22 @@ use crate::{
 /// The deadline that removes a key or a field at once.
 pub(crate) const PASSED: UnixMillis = UnixMillis(0);
 
-/// Replaces each deadline of an operation that is not after `now` by [`PASSED`]. The relative TTLs
-/// of hash fields become absolute.
-pub(super) fn resolve_deadlines(operation: &mut Operation, now: UnixMillis) {
+/// The feature level from which the relative TTL of a hash field counts from the commit of its
+/// transaction, as that of a key does.
+const FIELD_TTL_LEVEL: u32 = 7;
+
+/// The times that decide about the new TTL of a hash field.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TtlClocks {
+    /// A relative TTL counts from here.
+    pub(crate) now: UnixMillis,
+    /// A deadline up to here has passed.
+    pub(crate) passed_until: UnixMillis,
+}
+
+/// Replaces each deadline of an operation that is not after `now` by [`PASSED`]. Below
+/// [`FIELD_TTL_LEVEL`], the relative TTLs of hash fields become absolute.
+pub(super) fn resolve_deadlines(operation: &mut Operation, now: UnixMillis, level: u32) {
     let resolve = |at: &mut UnixMillis| *at = if *at <= now { PASSED } else { *at };
     match operation {
         Operation::Set { ttl: Ttl::At(at), .. }
@@ -26,10 +40,10 @@ pub(super) fn resolve_deadlines(operation: &mut Operation, now: UnixMillis) {
             for (.., ttl) in fields {
                 match ttl {
                     Ttl::At(at) => resolve(at),
-                    Ttl::After(ms) => {
+                    Ttl::After(ms) if level < FIELD_TTL_LEVEL => {
                         *ttl = Ttl::At(UnixMillis(now.0.saturating_add_unsigned(*ms)))
                     }
-                    Ttl::Never | Ttl::Keep => {}
+                    Ttl::After(_) | Ttl::Never | Ttl::Keep => {}
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Encodes and decodes the table of shards, the steps that change it, and the batches that copy a
+//! Encodes and decodes the table of shards, the steps that change it, and the chunks that copy a
 //! keyspace to another shard. The field names below are those of `ShardTable` and `rules::Table`.
 //!
 //! Numbers are as in [`codec`](crate::codec). An id of a cluster has 16 bytes. What is in
@@ -6,14 +6,14 @@
 //!
 //! | record | content |
 //! |---|---|
-//! | table | version (1), shard, cluster, \[installation\], next keyspace, revision, addresses, clusters (count; shard, id), unheard (count; shard), keyspaces (count; id, name, cap, policy, owner, number, stayed, \[wanted\], \[freeze, target\], \[run, batches, \[complete\]\]) |
+//! | table | version (1), shard, cluster, \[installation\], next keyspace, revision, addresses, clusters (count; shard, id), unheard (count; shard), keyspaces (count; id, name, cap, policy, owner, number, stayed, \[wanted\], \[freeze, target\], \[run, chunks, \[complete\]\]) |
 //! | table with partitions | version (2), the same, and after a keyspace's policy: \[revision, splits multi, \[gathers at\]\]. With that, the rest of the keyspace comes 256 times. In the end: \[revision, active shards\], dividing (count; id, splits multi) |
 //! | table with tombstones | version (3), as version 2, then replaced clusters (count; id), pending drops (count; id, name, count, shards) |
 //! | table with takeover times | version (4), as version 3, then \[date of the recovery (signed)\], clusters that have served (count; shard, id, time (signed)) |
 //! | table with resident keyspaces | version (5), as version 4, then the policy of "default", and a bit for each used database |
 //! | addresses | count; shard, count of texts, texts |
 //! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions, 12 divide, 13 set spread, 14 set active, 16 begin table, 17 served; then the fields of [`ShardStep`] in their order. For a partition, 15 and its number come first |
-//! | batch | the fields of [`CopyBatch`] in their order, but the partition first |
+//! | chunk | the fields of [`CopyChunk`] in their order, but the partition first |
 //! | piece | 1 value, 2 elements, 3 gone, 4 claim, 5 session, 6 outcome; then its fields |
 //! | head of a key | key, type, version, \[deadline (signed)\], order, mark |
 //! | edit | 1 put, 2 remove, 3 insert, 4 cut; then its fields. For a large element, 5 comes first |
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
-    copy::{CopyBatch, CopyChange, CopyEnd, KeyHead},
+    copy::{CopyChange, CopyChunk, CopyEnd, KeyHead},
     partitions_at,
     resident::Resident,
     rules::{Freeze, Number, Owner, Partition, Progress, Row, Sender, Table},
@@ -200,7 +200,7 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
                 put_numbers(out, &[one.number, one.target.into()]);
             });
             put_maybe(out, rules.copies.get(of), |out, copy| {
-                put_numbers(out, &[copy.run, copy.batches]);
+                put_numbers(out, &[copy.run, copy.chunks]);
                 put_maybe(out, copy.complete, Writer::varint);
             });
         }
@@ -354,8 +354,8 @@ fn get_row(reader: &mut Reader, rules: &mut Table, of: Partition) -> Read<Option
         Ok(Freeze { number: get_revision(reader)?, target: get_shard(reader)? })
     })?;
     let copy = get_maybe(reader, |reader| {
-        let (run, batches) = (reader.varint()?, reader.varint()?);
-        Ok(Progress { run, batches, complete: get_maybe(reader, Reader::varint)? })
+        let (run, chunks) = (reader.varint()?, reader.varint()?);
+        Ok(Progress { run, chunks, complete: get_maybe(reader, Reader::varint)? })
     })?;
     rules.rows.insert(of, Row { owner: Owner { shard, number }, freeze });
     rules.copies.extend(copy.map(|copy| (of, copy)));
@@ -484,20 +484,20 @@ pub(crate) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
     })
 }
 
-pub(crate) fn put_batch(out: &mut Writer, batch: &CopyBatch) {
-    batch.partition.into_iter().for_each(|number| out.u8(number));
-    put_numbers(out, &[batch.keyspace.into(), batch.run, batch.index, batch.revision, batch.cap]);
-    put_policy(out, batch.policy);
-    out.varint(batch.next_order);
-    put_all(out, &batch.pieces, put_piece);
-    put_maybe(out, batch.end, |out, end| {
+pub(crate) fn put_chunk(out: &mut Writer, chunk: &CopyChunk) {
+    chunk.partition.into_iter().for_each(|number| out.u8(number));
+    put_numbers(out, &[chunk.keyspace.into(), chunk.run, chunk.index, chunk.revision, chunk.cap]);
+    put_policy(out, chunk.policy);
+    out.varint(chunk.next_order);
+    put_all(out, &chunk.pieces, put_piece);
+    put_maybe(out, chunk.end, |out, end| {
         let CopyEnd { freeze, unchanged_since, keys, bytes, evictions, expirations } = end;
         put_numbers(out, &[freeze, unchanged_since, keys, bytes, evictions, expirations]);
     });
 }
 
-pub(crate) fn get_batch(reader: &mut Reader, has_partition: bool) -> Read<CopyBatch> {
-    let batch = CopyBatch {
+pub(crate) fn get_chunk(reader: &mut Reader, has_partition: bool) -> Read<CopyChunk> {
+    let chunk = CopyChunk {
         partition: has_partition.then(|| reader.u8()).transpose()?,
         keyspace: reader.varint_u32()?,
         run: reader.varint()?,
@@ -518,24 +518,24 @@ pub(crate) fn get_batch(reader: &mut Reader, has_partition: bool) -> Read<CopyBa
             })
         })?,
     };
-    let is_version = |version| (1..=batch.revision).contains(&version);
-    let is_key = |key: &[u8]| batch.partition.is_none_or(|number| number == partition(key));
+    let is_version = |version| (1..=chunk.revision).contains(&version);
+    let is_key = |key: &[u8]| chunk.partition.is_none_or(|number| number == partition(key));
     let belongs = |piece: &CopyChange| match piece {
         CopyChange::Value(head, _) | CopyChange::Elements(head, ..) => {
-            is_version(head.version) && head.order < batch.next_order && is_key(&head.key)
+            is_version(head.version) && head.order < chunk.next_order && is_key(&head.key)
         }
         CopyChange::Claim(place, claim) => {
-            is_claim_of(place, batch.keyspace, partitions_at(batch.partition))
+            is_claim_of(place, chunk.keyspace, partitions_at(chunk.partition))
                 && claim.is_none_or(|claim| is_version(claim.token))
         }
         CopyChange::Gone(key) => is_key(key),
         CopyChange::Session(..) | CopyChange::Outcome(..) => true,
     };
-    let fits = batch.next_order <= MAX_ORDER && batch.pieces.iter().all(belongs);
-    require(reader, fits, "a piece does not belong to its copy").map(|()| batch)
+    let fits = chunk.next_order <= MAX_ORDER && chunk.pieces.iter().all(belongs);
+    require(reader, fits, "a piece does not belong to its copy").map(|()| chunk)
 }
 
-/// A *piece* is one [`CopyChange`] of a batch.
+/// A *piece* is one [`CopyChange`] of a chunk.
 fn put_piece(out: &mut Writer, piece: &CopyChange) {
     match piece {
         CopyChange::Value(head, value) => {

@@ -1,7 +1,7 @@
-//! The batches in which a keyspace travels to another shard, and how the target stores them.
+//! The chunks in which a keyspace travels to another shard, and how the target stores them.
 //!
 //! The target builds a hidden *copy* of the keyspace, or of one partition. A *run* is one leader's
-//! attempt to fill that copy, in numbered batches. Each batch is a list of changes, called
+//! attempt to fill that copy, in numbered chunks. Each chunk is a list of changes, called
 //! *pieces*.
 //!
 //! A key keeps its version, and its place in the order of eviction. So conditions of clients, and
@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use super::{
-    rules::Batch,
+    rules::Chunk,
     table::{ShardTable, part},
 };
 use crate::{
@@ -29,13 +29,13 @@ const HEADROOM_DIVISOR: u64 = 20;
 
 /// A part of a keyspace on its way to another shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CopyBatch {
+pub struct CopyChunk {
     pub(super) keyspace: u32,
     /// Its partition, if it is spread.
     pub(super) partition: Option<u8>,
-    /// The id of the run: see [`Batch`].
+    /// The id of the run: see [`Chunk`].
     pub(super) run: u64,
-    /// The number of earlier batches in the run.
+    /// The number of earlier chunks in the run.
     pub(super) index: u64,
     /// The source's revision. No version and no token is higher.
     pub(super) revision: u64,
@@ -44,11 +44,11 @@ pub struct CopyBatch {
     /// The `order` that the keyspace's next new key gets: see [`KeyHead`].
     pub(super) next_order: u64,
     pub(super) pieces: Vec<CopyChange>,
-    /// Set in the last batch after a freeze.
+    /// Set in the last chunk after a freeze.
     pub(super) end: Option<CopyEnd>,
 }
 
-/// The totals that the source sends with the last batch.
+/// The totals that the source sends with the last chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CopyEnd {
     /// The number of the freeze.
@@ -97,14 +97,14 @@ pub(super) struct KeyHead {
     pub(super) mark: u8,
 }
 
-impl CopyBatch {
+impl CopyChunk {
     /// The longest value and element in it. A target refuses what it would refuse from a client.
     pub(crate) fn longest(&self) -> Longest {
         Longest::of(self.pieces.iter().filter_map(CopyChange::longest).map(|(_, longest)| longest))
     }
 
     /// The key with a value or an element that the smallest nodes refuse. Such a key ends its
-    /// batch, so there is at most one.
+    /// chunk, so there is at most one.
     pub fn large_key(&self) -> Option<Bytes> {
         let mut keys = self.pieces.iter().filter_map(CopyChange::longest);
         keys.find(|(_, longest)| longest.is_large()).map(|(key, _)| key.clone())
@@ -148,7 +148,7 @@ pub(super) fn bytes_of_edit(edit: &ElementEdit) -> usize {
     edit.bytes().len() + 48
 }
 
-impl CopyBatch {
+impl CopyChunk {
     /// The partition to which it belongs, if its keyspace is spread.
     pub fn partition(&self) -> Option<u8> {
         self.partition
@@ -162,7 +162,7 @@ impl CopyBatch {
 
 impl Keyspace {
     /// Stores a record of the source. Returns `false` and stores nothing if another key has its
-    /// order. The totals of the last batch then do not match.
+    /// order. The totals of the last chunk then do not match.
     fn store(&mut self, head: &KeyHead, value: &[u8]) -> bool {
         let KeyHead { key, value_type, version, deadline, order, mark } = head;
         self.remove(key);
@@ -191,32 +191,31 @@ impl Keyspace {
 }
 
 impl Machine {
-    /// Stores a batch in the copy of its keyspace. A repetition of the latest batch changes
+    /// Stores a chunk in the copy of its keyspace. A repetition of the latest chunk changes
     /// nothing.
-    pub(crate) fn store_batch(
+    pub(crate) fn store_chunk(
         &mut self,
-        batch: &CopyBatch,
+        chunk: &CopyChunk,
         hash: &mut EntryHash,
     ) -> Result<Outcome, Rejection> {
-        let &CopyBatch { keyspace: id, partition, run, index, end, .. } = batch;
+        let &CopyChunk { keyspace: id, partition, run, index, end, .. } = chunk;
         let (mut table, of) = (self.draft_table()?, part(id, partition));
         let progress = table.rules.copies.get(&of);
-        if progress
-            .is_some_and(|copy| copy.run == run && copy.batches.checked_sub(1) == Some(index))
+        if progress.is_some_and(|copy| copy.run == run && copy.chunks.checked_sub(1) == Some(index))
         {
             return Ok(Outcome::Done);
         }
-        table.rules.copy(&Batch { part: of, run, index, complete: end.map(|end| end.freeze) })?;
+        table.rules.copy(&Chunk { part: of, run, index, complete: end.map(|end| end.freeze) })?;
         let bytes_before = self.keyspaces.get(&id).map_or(0, Keyspace::bytes);
         match partition {
-            None => self.reserve(&mut table, batch)?,
-            Some(_) => self.reserve_for_partition(&table, batch)?,
+            None => self.reserve(&mut table, chunk)?,
+            Some(_) => self.reserve_for_partition(&table, chunk)?,
         }
-        self.revision = self.revision.max(batch.revision);
+        self.revision = self.revision.max(chunk.revision);
         let Self { keyspaces, claims, sessions, clock, .. } = self;
         let copy = keyspaces.get_mut(&id).ok_or(Rejection::OutOfStep)?;
-        copy.edit(partition, |trees| trees.next = trees.next.max(batch.next_order));
-        for piece in &batch.pieces {
+        copy.edit(partition, |trees| trees.next = trees.next.max(chunk.next_order));
+        for piece in &chunk.pieces {
             match piece {
                 CopyChange::Value(head, value) => _ = copy.store(head, value),
                 CopyChange::Elements(head, is_new, edits) => copy.store_edits(head, *is_new, edits),
@@ -262,14 +261,14 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Checks that there is room for a batch of a partition, whose copy counts towards the cap of
-    /// its keyspace. The first batch of a run begins an empty copy.
+    /// Checks that there is room for a chunk of a partition, whose copy counts towards the cap of
+    /// its keyspace. The first chunk of a run begins an empty copy.
     fn reserve_for_partition(
         &mut self,
         table: &ShardTable,
-        batch: &CopyBatch,
+        chunk: &CopyChunk,
     ) -> Result<(), Rejection> {
-        let id = batch.keyspace;
+        let id = chunk.keyspace;
         let listed = table.listed.get(&id).ok_or(Rejection::OutOfStep)?;
         if self.is_in_group(id) {
             self.enter_group(id);
@@ -278,7 +277,7 @@ impl Machine {
             let is_key = |piece: &&CopyChange| {
                 matches!(piece, CopyChange::Value(..) | CopyChange::Elements(..))
             };
-            let keys = batch.pieces.iter().filter(is_key);
+            let keys = chunk.pieces.iter().filter(is_key);
             let needed: u64 = keys.map(|piece| Keyspace::counted(piece.bytes())).sum();
             let cap = keyspace.effective_cap.unwrap_or(u64::MAX);
             let most = cap - cap / HEADROOM_DIVISOR;
@@ -296,16 +295,16 @@ impl Machine {
                 drop(machine.keyspaces.insert(id, new))
             })?;
         }
-        if batch.index == 0 {
-            self.discard(part(id, batch.partition));
+        if chunk.index == 0 {
+            self.discard(part(id, chunk.partition));
         }
         Ok(())
     }
 
-    /// Reserves the cap of a whole keyspace for its copy, as for a new keyspace. The first batch of
+    /// Reserves the cap of a whole keyspace for its copy, as for a new keyspace. The first chunk of
     /// a run begins an empty copy.
-    fn reserve(&mut self, table: &mut ShardTable, batch: &CopyBatch) -> Result<(), Rejection> {
-        let &CopyBatch { keyspace: id, cap, policy, index, .. } = batch;
+    fn reserve(&mut self, table: &mut ShardTable, chunk: &CopyChunk) -> Result<(), Rejection> {
+        let &CopyChunk { keyspace: id, cap, policy, index, .. } = chunk;
         // If this shard has heard that the keyspace is spread, the run is outdated.
         let is_dividing = table.is_dividing(id);
         let listed = table.listed.get_mut(&id).filter(|_| !is_dividing);

@@ -1,4 +1,4 @@
-//! Makes the batches of a keyspace that moves. The source works in *rounds*, each on a new
+//! Makes the chunks of a keyspace that moves. The source works in *rounds*, each on a new
 //! copy-on-write snapshot ([`Departing`]). The first round sends all keys, and each later one the
 //! difference to the previous snapshot. The last round follows the *freeze*, which stops all
 //! writes.
@@ -14,7 +14,7 @@ use std::{borrow::Cow, ops::Bound};
 use bytes::Bytes;
 
 use super::{
-    copy::{CopyBatch, CopyChange, CopyEnd, KeyHead, bytes_of_edit},
+    copy::{CopyChange, CopyChunk, CopyEnd, KeyHead, bytes_of_edit},
     partitions_at,
 };
 use crate::{
@@ -80,7 +80,7 @@ impl Departing {
         garbage
     }
 
-    /// The totals for the last batch; `None` before the freeze.
+    /// The totals for the last chunk; `None` before the freeze.
     fn end(&self) -> Option<CopyEnd> {
         let ((freeze, history), keyspace) = (self.frozen.as_ref()?, &self.keyspace);
         let last = history.last_change_of(self.id, partitions_at(self.partition));
@@ -100,8 +100,8 @@ impl Departing {
 #[derive(Debug)]
 pub struct CopyRun {
     id: u64,
-    /// The number of batches so far.
-    batches: u64,
+    /// The number of chunks so far.
+    chunks: u64,
     /// How far the target's clock is ahead.
     later_ms: i64,
     /// The snapshot of the last round, which the target's copy now matches.
@@ -110,8 +110,8 @@ pub struct CopyRun {
     paused_at: Option<Bytes>,
 }
 
-/// One round. It collects changes (*pieces*), and sends a batch whenever they reach `most_bytes`.
-struct Batches<'a, F> {
+/// One round. It collects changes (*pieces*), and sends a chunk whenever they reach `most_bytes`.
+struct Chunks<'a, F> {
     run: &'a mut CopyRun,
     /// The snapshot of this round.
     now: &'a Departing,
@@ -125,7 +125,7 @@ struct Batches<'a, F> {
 impl CopyRun {
     /// A run with a random id, to a shard whose clock is `later_ms` ahead.
     pub fn new(id: u64, later_ms: i64) -> Self {
-        Self { id, batches: 0, later_ms, sent: None, paused_at: None }
+        Self { id, chunks: 0, later_ms, sent: None, paused_at: None }
     }
 
     /// Sets how far the target's clock is ahead now. The keys that were sent keep their deadlines,
@@ -139,8 +139,8 @@ impl CopyRun {
         self.sent.map(Departing::into_garbage).unwrap_or_default()
     }
 
-    /// Runs one round: calls `send` with the batches that bring the target's copy to `now`, one or
-    /// more of about `batch_bytes` each. If `now` follows the freeze, the last batch completes the
+    /// Runs one round: calls `send` with the chunks that bring the target's copy to `now`, one or
+    /// more of about `chunk_bytes` each. If `now` follows the freeze, the last chunk completes the
     /// copy. Returns the previous snapshot, because freeing it may take a while.
     ///
     /// # Errors
@@ -148,10 +148,10 @@ impl CopyRun {
     pub fn catch_up<E>(
         &mut self,
         now: Departing,
-        batch_bytes: usize,
-        send: impl FnMut(CopyBatch) -> Result<(), E>,
+        chunk_bytes: usize,
+        send: impl FnMut(CopyChunk) -> Result<(), E>,
     ) -> Result<Option<Departing>, E> {
-        self.catch_up_until(now, batch_bytes, |_| false, send)
+        self.catch_up_until(now, chunk_bytes, |_| false, send)
     }
 
     /// Whether the last round paused, so that some keys have never been sent.
@@ -167,29 +167,27 @@ impl CopyRun {
     pub fn catch_up_until<E>(
         &mut self,
         mut now: Departing,
-        batch_bytes: usize,
+        chunk_bytes: usize,
         mut must_pause: impl FnMut(u64) -> bool,
-        send: impl FnMut(CopyBatch) -> Result<(), E>,
+        send: impl FnMut(CopyChunk) -> Result<(), E>,
     ) -> Result<Option<Departing>, E> {
         let before = self.sent.take();
-        if let Some(before) = before.as_ref().filter(|_| planted::has(Bug::IncompleteCopy))
-            && now.frozen.is_some()
-        {
-            now.keyspace = before.keyspace.clone();
+        if planted::has(Bug::IncompleteCopy) {
+            plant_incomplete_copy(&mut now, before.as_ref());
         }
-        let (pieces, most_bytes) = (Vec::new(), batch_bytes);
+        let (pieces, most_bytes) = (Vec::new(), chunk_bytes);
         let paused_at = self.paused_at.take();
-        let mut batches = Batches { run: self, now: &now, pieces, bytes: 0, most_bytes, send };
+        let mut chunks = Chunks { run: self, now: &now, pieces, bytes: 0, most_bytes, send };
         if let Some(before) = &before {
-            batches.add_changes(&before.keyspace, paused_at.as_deref())?;
+            chunks.add_changes(&before.keyspace, paused_at.as_deref())?;
         }
         if before.is_none() || paused_at.is_some() {
             let must_pause = |bytes| now.frozen.is_none() && must_pause(bytes);
-            batches.run.paused_at = batches.add_keys_after(paused_at.as_deref(), must_pause)?;
+            chunks.run.paused_at = chunks.add_keys_after(paused_at.as_deref(), must_pause)?;
         }
-        batches.add_claims(before.as_ref().map_or(&Leases::default(), |before| &before.claims))?;
-        batches.add_sessions(before.as_ref().map(|before| &before.sessions))?;
-        batches.send(now.end())?;
+        chunks.add_claims(before.as_ref().map_or(&Leases::default(), |before| &before.claims))?;
+        chunks.add_sessions(before.as_ref().map(|before| &before.sessions))?;
+        chunks.send(now.end())?;
         // Release the history: while it is shared, the state must copy it on write.
         now.frozen = None;
         self.sent = Some(now);
@@ -197,14 +195,14 @@ impl CopyRun {
     }
 }
 
-impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
+impl<E, F: FnMut(CopyChunk) -> Result<(), E>> Chunks<'_, F> {
     fn send(&mut self, end: Option<CopyEnd>) -> Result<(), E> {
         let Departing { id, partition, keyspace, revision, .. } = self.now;
-        let batch = CopyBatch {
+        let chunk = CopyChunk {
             keyspace: *id,
             partition: *partition,
             run: self.run.id,
-            index: self.run.batches,
+            index: self.run.chunks,
             revision: *revision,
             cap: keyspace.cap,
             policy: keyspace.policy,
@@ -212,9 +210,9 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
             pieces: std::mem::take(&mut self.pieces),
             end,
         };
-        self.run.batches += 1;
+        self.run.chunks += 1;
         self.bytes = 0;
-        (self.send)(batch)
+        (self.send)(chunk)
     }
 
     fn add(&mut self, piece: CopyChange) -> Result<(), E> {
@@ -308,6 +306,9 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
     fn add_claims(&mut self, before: &Leases) -> Result<(), E> {
         let Departing { id, partition, claims, .. } = self.now;
         for (old, new) in claims.changes_since(before, *id, partitions_at(*partition)) {
+            if planted::has(Bug::UnmovedRenewals) && old.is_some() && new.is_some() {
+                continue;
+            }
             let claim = new.and_then(|new| {
                 Some(Lease {
                     token: new.version(),
@@ -345,4 +346,13 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
 
 fn key_of(record: &Record) -> Bytes {
     Bytes::copy_from_slice(record.key())
+}
+
+/// [`Bug::IncompleteCopy`]: hides the last changes of keys from the round after the freeze.
+fn plant_incomplete_copy(now: &mut Departing, before: Option<&Departing>) {
+    if let Some(before) = before
+        && now.frozen.is_some()
+    {
+        now.keyspace = before.keyspace.clone();
+    }
 }

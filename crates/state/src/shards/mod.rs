@@ -20,7 +20,7 @@
 //! | `placement` | whether this shard serves a request |
 //! | `spread`, `layout` | how a keyspace gets partitions; where each should be |
 //! | `steps` | the commands that change the table, and what they do to the keyspaces |
-//! | `copy` | the batches in which a keyspace travels, and how the target stores them |
+//! | `copy` | the chunks in which a keyspace travels, and how the target stores them |
 //! | `difference` | how the source makes them |
 //! | `outlook` | what a cluster that has lost data will have |
 //! | `codec` | the bytes of all that |
@@ -47,7 +47,7 @@ mod table;
 mod takeover;
 mod tombstones;
 
-pub use copy::CopyBatch;
+pub use copy::CopyChunk;
 pub use difference::{CopyRun, Departing};
 pub use layout::layout;
 pub use outlook::RecoveryPreview;

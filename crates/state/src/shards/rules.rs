@@ -5,10 +5,10 @@
 //! They are commands in the shard's log, so all nodes of a shard agree, but two shards may differ.
 //!
 //! # A move
-//! 1. The source's leader sends the records to the target, in any number of batches
+//! 1. The source's leader sends the records to the target, in any number of chunks
 //!    ([`Table::copy`]).
 //! 2. The source stops serving the keyspace ([`Table::freeze`]). This gives the move its number.
-//! 3. The leader sends the last batch.
+//! 3. The leader sends the last chunk.
 //! 4. The target decides ([`Table::decide`]). With a complete copy it serves the keyspace from now
 //!    on. Without one, the keyspace stays at the source. So this step also gives up a move.
 //! 5. The source, and every other shard, learns the decision ([`Table::learn`]).
@@ -37,7 +37,7 @@
 //! own row and copy. News of the whole keyspace is news of each partition. So a spread changes no
 //! owner and no number, and needs no order among the shards. It is never undone.
 //!
-//! Batches and proposals are refused unless both shards have the same *form* of rows: one for the
+//! Chunks and proposals are refused unless both shards have the same *form* of rows: one for the
 //! whole keyspace, or one for each partition.
 //!
 //! The caller has one duty: a step that spreads a table must not be applied while the shard holds
@@ -120,8 +120,8 @@ pub(crate) struct Row {
 pub(crate) struct Progress {
     /// The run that the copy belongs to.
     pub(crate) run: u64,
-    /// The number of batches that are stored.
-    pub(crate) batches: u64,
+    /// The number of chunks that are stored.
+    pub(crate) chunks: u64,
     /// The freeze whose records the copy has, if it is complete.
     pub(crate) complete: Option<u64>,
 }
@@ -135,21 +135,21 @@ pub(crate) struct Sender {
     pub(crate) cluster: ClusterId,
 }
 
-/// The header of a batch of records.
+/// The header of a chunk of records.
 ///
-/// A leader that begins to copy begins a run, with an id that no other run has. The first batches
+/// A leader that begins to copy begins a run, with an id that no other run has. The first chunks
 /// of a run are one view of the keyspace, and the next ones are the difference to a later view.
-/// A leader that does not know whether a batch was stored sends the same batch again. It never
+/// A leader that does not know whether a chunk was stored sends the same chunk again. It never
 /// sends other records under the same number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Batch {
+pub(crate) struct Chunk {
     /// The keyspace.
     pub(crate) part: Partition,
     /// The run.
     pub(crate) run: u64,
-    /// The number of batches before this one in the run.
+    /// The number of chunks before this one in the run.
     pub(crate) index: u64,
-    /// Set in the last batch after a freeze: the freeze's number. With this batch, the copy also
+    /// Set in the last chunk after a freeze: the freeze's number. With this chunk, the copy also
     /// has the final leases and outcomes of sessions.
     pub(crate) complete: Option<u64>,
 }
@@ -238,7 +238,7 @@ pub(crate) enum Refusal {
     #[error("the keyspace is frozen by another move; finish that one first")]
     Frozen,
     /// The source must begin a new run.
-    #[error("the copy does not end where this batch begins")]
+    #[error("the copy does not end where this chunk begins")]
     OutOfOrder,
     /// A keyspace cannot move to the shard that has it.
     #[error("the target is not another shard")]
@@ -317,35 +317,35 @@ impl Table {
         }
     }
 
-    /// Stores a batch of records in a copy. Before the first batch of a run, the caller empties the
+    /// Stores a chunk of records in a copy. Before the first chunk of a run, the caller empties the
     /// copy.
     ///
-    /// Only the next batch of the same run continues a copy. So a copy always is what one leader
-    /// believes it to be. Revisions do not ensure that: a difference can take several batches, and
+    /// Only the next chunk of the same run continues a copy. So a copy always is what one leader
+    /// believes it to be. Revisions do not ensure that: a difference can take several chunks, and
     /// two leaders may divide it at different keys.
     ///
     /// # Errors
-    /// If the shard has the keyspace, even a frozen one, if another batch is the next one, or if
+    /// If the shard has the keyspace, even a frozen one, if another chunk is the next one, or if
     /// the rows have another form. Also if this is a new cluster that waits: its survivor's copy
     /// may be the only one that is left.
-    pub(crate) fn copy(&mut self, batch: &Batch) -> Result<(), Refusal> {
+    pub(crate) fn copy(&mut self, chunk: &Chunk) -> Result<(), Refusal> {
         if !self.unheard.is_empty() {
             return Err(Refusal::Closed);
         }
-        self.check_form(batch.part)?;
-        if self.has(batch.part) {
+        self.check_form(chunk.part)?;
+        if self.has(chunk.part) {
             return Err(Refusal::Owned);
         }
-        let copy = self.copies.get(&batch.part);
-        let is_next = match copy.filter(|copy| copy.run == batch.run) {
-            Some(copy) => copy.batches == batch.index,
-            None => batch.index == 0,
+        let copy = self.copies.get(&chunk.part);
+        let is_next = match copy.filter(|copy| copy.run == chunk.run) {
+            Some(copy) => copy.chunks == chunk.index,
+            None => chunk.index == 0,
         };
         if !is_next {
             return Err(Refusal::OutOfOrder);
         }
-        let Batch { run, index, complete, .. } = *batch;
-        self.copies.insert(batch.part, Progress { run, batches: index + 1, complete });
+        let Chunk { run, index, complete, .. } = *chunk;
+        self.copies.insert(chunk.part, Progress { run, chunks: index + 1, complete });
         Ok(())
     }
 

@@ -9,7 +9,10 @@
 //!    request needs keys of one hash slot, and partitions may move.
 //!
 //! A shard may hear of a spread while it holds undivided keys of the keyspace: after a recovery, or
-//! in an abandoned copy. It divides these keys before it learns the other shard's table.
+//! in an abandoned copy. It divides these keys before it learns the other shard's table. Dividing
+//! them all in the step that learns the table could stall a shard that serves clients.
+//!
+//! The pace of a division follows the replicated clock, not the load.
 
 use super::table::{Listed, ShardTable, SpreadSettings, part};
 use crate::{
@@ -20,8 +23,10 @@ use crate::{
     keyspace::{Arrival, Keyspace, Standing},
 };
 
-/// The fewest and the most keys that an entry transfers to their partitions, for each keyspace.
-const DIVIDED_KEYS: (i64, i64) = (32, 1024);
+/// The fewest keys that an entry transfers to their partitions, for each keyspace.
+const MIN_DIVIDED_KEYS: i64 = 32;
+/// The most keys that an entry transfers to their partitions, for each keyspace.
+const MAX_DIVIDED_KEYS: i64 = 1024;
 /// The keys that an entry with commands transfers for each millisecond since the previous entry.
 /// With a fixed number, a leader that makes many small entries would have little time left for
 /// clients.
@@ -81,7 +86,7 @@ impl Machine {
         let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
         keyspace.divide();
         while keyspace.is_dividing() {
-            keyspace.divide_some(DIVIDED_KEYS.1 as usize);
+            keyspace.divide_some(MAX_DIVIDED_KEYS as usize);
         }
         for place in owned.iter().map(Some) {
             if let Some(trees) = empty.trees(place) {
@@ -132,7 +137,7 @@ impl Machine {
         let count = passed_ms.unwrap_or(i64::MAX).saturating_mul(DIVIDED_KEYS_PER_MS);
         for id in self.pending_spreads().collect::<Vec<_>>() {
             let Some(keyspace) = self.keyspaces.get_mut(&id) else { continue };
-            keyspace.divide_some(count.clamp(DIVIDED_KEYS.0, DIVIDED_KEYS.1) as usize);
+            keyspace.divide_some(count.clamp(MIN_DIVIDED_KEYS, MAX_DIVIDED_KEYS) as usize);
             if keyspace.is_dividing() || keyspace.standing != Standing::Served {
                 continue;
             }

@@ -419,13 +419,8 @@ impl SnapshotDecoder {
             let deadline = if expires { Some(reader.signed()?) } else { None };
             let order = reader.varint()?;
             let mut value = reader.bytes()?;
-            if planted::has(Bug::AlteredInstall)
-                && !self.has_altered
-                && flags & IS_PACKED == 0
-                && let [rest @ .., last] = &value[..]
-            {
-                value = [rest, &[last.wrapping_add(1)]].concat().into();
-                self.has_altered = true;
+            if planted::has(Bug::AlteredInstall) {
+                plant_altered_install(&mut value, flags, &mut self.has_altered);
             }
             let place = (flags & IN_PARTITION != 0).then(|| partition(&key));
             if (id, place, &key) <= (self.last_entry.0, self.last_entry.1, &self.last_entry.2)
@@ -687,7 +682,7 @@ fn take_keyspaces(
         }
         order.lasting.hand = reader.varint()?;
         order.expiring.hand = reader.varint()?;
-        order.turn = reader.varint()?;
+        order.credit = reader.varint()?;
         let ghost = Ghost::begin(reader.varint()?);
         keyspace.ghost =
             ghost.ok_or_else(|| reader.inconsistent("a keyspace has too many ghost buckets"))?;
@@ -707,7 +702,7 @@ fn take_partitions(keyspace: &mut Keyspace, reader: &mut Reader) -> Result<(), D
     PartitionSet::ALL.iter().try_for_each(|number| {
         keyspace.edit(Some(number), |trees| {
             (trees.next, trees.lasting.hand) = (reader.varint()?, reader.varint()?);
-            (trees.expiring.hand, trees.turn) = (reader.varint()?, reader.varint()?);
+            (trees.expiring.hand, trees.credit) = (reader.varint()?, reader.varint()?);
             trees.arrival = Arrival { since: reader.varint()?, at: reader.varint()? };
             match trees.next > MAX_ORDER {
                 true => Err(reader.inconsistent("a partition has used up its orders")),
@@ -726,4 +721,15 @@ fn take_boots(machine: &mut Machine, reader: &mut Reader) -> Result<(), DecodeEr
         machine.boots.insert(name, boot);
     }
     Ok(())
+}
+
+/// [`Bug::AlteredInstall`]: changes the last byte of the first value that is not packed or empty.
+fn plant_altered_install(value: &mut Bytes, flags: u8, has_altered: &mut bool) {
+    if !*has_altered
+        && flags & IS_PACKED == 0
+        && let [rest @ .., last] = &value[..]
+    {
+        *value = [rest, &[last.wrapping_add(1)]].concat().into();
+        *has_altered = true;
+    }
 }

@@ -224,7 +224,7 @@ fn put_keyspaces(machine: &Machine, out: &mut Writer) {
             order.next,
             order.lasting.hand,
             order.expiring.hand,
-            order.turn,
+            order.credit,
             keyspace.ghost.buckets(),
         ] {
             out.varint(number);
@@ -233,9 +233,9 @@ fn put_keyspaces(machine: &Machine, out: &mut Writer) {
         // above.
         let new = keyspace.new_trees();
         for place in keyspace.places(PartitionSet::ALL).skip(1) {
-            let Trees { next, lasting, expiring, turn, arrival, .. } =
+            let Trees { next, lasting, expiring, credit, arrival, .. } =
                 keyspace.trees(place).unwrap_or(&new);
-            for number in [*next, lasting.hand, expiring.hand, *turn, arrival.since, arrival.at] {
+            for number in [*next, lasting.hand, expiring.hand, *credit, arrival.since, arrival.at] {
                 out.varint(number);
             }
         }

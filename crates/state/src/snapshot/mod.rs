@@ -11,7 +11,7 @@
 //! | 2 position | flags (1: last applied, 2: membership entry), \[term, index\], \[term, index\], `bytes` of a membership |
 //! | 3 state | clock (signed), revision, flags (1: open), state hash (8 bytes) |
 //! | 4 limits | memory cap, members' budget (each 0: none), \[value limit, if above 1 MiB\] |
-//! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided, 4: surcharge), cap, \[surcharge\], policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, turn, ghost's buckets, \[for each of 256 partitions: next order, both hands, turn, the two revisions of its arrival\] |
+//! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided, 4: surcharge), cap, \[surcharge\], policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, credit, ghost's buckets, \[for each of 256 partitions: next order, both hands, credit, the two revisions of its arrival\] |
 //! | 6 retired ids | count, ids ascending |
 //! | 7 boot records | count; name (ascending), Raft id, incarnation (16 bytes), boot counter, nonce (8 bytes) |
 //! | 8 sessions, one or many | to the end: 1, id, idle ms, deadline (signed), floor; or 2, id, sequence, `bytes` of an outcome; a session before its outcomes, ids and sequences ascending |
@@ -27,8 +27,8 @@
 //! | 65535 end | count of sections before it, keys, bytes, CRC32C over the sections' `crc` in order (4 bytes) |
 //!
 //! The table uses these terms:
-//! - An *entry* is a key with its value. *Order*, *marks*, *hand* and *turn* are the state of SIEVE
-//!   eviction, and the *ghost* table has fingerprints of recently evicted keys.
+//! - An *entry* is a key with its value. *Order*, *marks*, *hand* and *credit* are the state of
+//!   SIEVE eviction, and the *ghost* table has fingerprints of recently evicted keys.
 //! - A *claim* is a lock lease or a fill lease, and its *place* is its key.
 //! - The *changes* are the watch history, and their *floor* is the last change that it has dropped.
 //!   The floor of a session is its first unacknowledged sequence.

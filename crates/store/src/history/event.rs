@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-pub use larder_client::Event;
+pub use larder_terms::Event;
 use serde::Serialize;
 use serde_json::{Map, Value};
 

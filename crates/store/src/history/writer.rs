@@ -21,9 +21,11 @@ use larder_base::error::{Error, Result};
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 /// The most events between two flushes, so that a flood does not keep the disk busy.
 const MAX_UNFLUSHED: usize = 256;
-/// The shortest and the longest delay after a failure. The delay doubles each time. The file lock
-/// of a database that was just closed is usually released within the shortest delay.
-const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
+/// The first delay after a failure. The file lock of a database that was just closed is usually
+/// released within this time.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The delay doubles after each failure, up to this time.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The most events in a page. An event has less than 2 KiB.
 const PAGE_EVENTS: usize = 256;
 /// The most events read for one page, because other readers and new events wait meanwhile.
@@ -63,7 +65,7 @@ impl Writer {
             database: None,
             closed_reason: "it is being opened".into(),
             retry_at: Duration::ZERO,
-            pause: RETRY.0,
+            pause: MIN_RETRY_DELAY,
             flushed_at: None,
             unflushed: 0,
             has_checked_last_run: false,
@@ -160,12 +162,12 @@ impl Writer {
     fn fail(&mut self, fault: Fault) {
         let (Fault::Unavailable(why) | Fault::Damaged(why)) = fault;
         // Report each cause once, and ignore a lock that is released within the first delay.
-        if self.closed_reason != why && self.pause > RETRY.0 {
+        if self.closed_reason != why && self.pause > MIN_RETRY_DELAY {
             tracing::warn!("the history cannot be written; events wait in memory: {why}");
         }
         self.closed_reason = why;
         self.retry_at = self.now() + self.pause;
-        self.pause = (2 * self.pause).min(RETRY.1);
+        self.pause = (2 * self.pause).min(MAX_RETRY_DELAY);
         self.unflushed = 0;
         if let Some(database) = self.database.take() {
             database.close();
@@ -234,7 +236,7 @@ impl Writer {
         let oldest = self.oldest_ms();
         let Some(database) = &mut self.database else { return };
         match database.flush(oldest) {
-            Ok(()) => (self.unflushed, self.pause) = (0, RETRY.0),
+            Ok(()) => (self.unflushed, self.pause) = (0, MIN_RETRY_DELAY),
             Err(fault) => self.fail(fault),
         }
         self.flushed_at = Some(self.now());

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::{
     LogOptions, Position, Record,
     mark::{MarkRecord, Marker, Owner},
-    memory::Budget,
+    memory::ReadLimit,
     recover::{self, Opened},
     segment::{Header, encode_record},
 };
@@ -112,7 +112,8 @@ fn run(input: &[u8]) -> bool {
     let Ok(Opened { memory, segments, .. }) = within(limit, open) else { return false };
 
     let (mut found, indexes) = (Vec::new(), memory.first..memory.next());
-    let hole = segments.read(indexes.start, indexes.end, &mut Budget::new(usize::MAX), &mut found);
+    let hole =
+        segments.read(indexes.start, indexes.end, &mut ReadLimit::new(usize::MAX), &mut found);
     assert_eq!(hole.ok(), Some(None), "the log has opened, and cannot be read");
     assert!(found.iter().map(|record| record.index).eq(indexes));
     assert!(found.is_sorted_by_key(|record| record.term));

@@ -194,12 +194,18 @@ impl Memory {
         self.tail.front().map_or(self.next(), |r| r.index)
     }
 
-    /// Copies the entries `from..to` from memory until the budget is spent. `from` must be in
+    /// Copies the entries `from..to` from memory until the limit is reached. `from` must be in
     /// memory.
-    pub(super) fn copy_tail(&self, from: u64, to: u64, budget: &mut Budget, out: &mut Vec<Record>) {
+    pub(super) fn copy_tail(
+        &self,
+        from: u64,
+        to: u64,
+        limit: &mut ReadLimit,
+        out: &mut Vec<Record>,
+    ) {
         let skip = usize::try_from(from - self.tail_from()).unwrap_or(usize::MAX);
         for record in self.tail.range(skip.min(self.tail.len())..) {
-            if record.index >= to || !budget.admit(record) {
+            if record.index >= to || !limit.admit(record) {
                 break;
             }
             out.push(record.clone());
@@ -242,23 +248,23 @@ impl Memory {
 }
 
 /// The bytes that a read may still return. The first entry is always admitted.
-pub(super) struct Budget {
+pub(super) struct ReadLimit {
     left: usize,
-    pub(super) spent: bool,
+    pub(super) is_reached: bool,
 }
 
-impl Budget {
+impl ReadLimit {
     pub(super) fn new(bytes: usize) -> Self {
-        Self { left: bytes, spent: false }
+        Self { left: bytes, is_reached: false }
     }
 
     /// Whether the read may return this entry.
     pub(super) fn admit(&mut self, record: &Record) -> bool {
-        if self.spent {
+        if self.is_reached {
             return false;
         }
         self.left = self.left.saturating_sub(cost(record));
-        self.spent = self.left == 0;
+        self.is_reached = self.left == 0;
         true
     }
 }

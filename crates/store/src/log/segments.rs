@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{
     Record,
-    memory::Budget,
+    memory::ReadLimit,
     segment::{self, End, HEADER_BYTES},
     spares::SegmentFile,
 };
@@ -93,13 +93,13 @@ impl Segments {
         files.iter().map(SegmentFile::bytes).sum()
     }
 
-    /// Appends the entries `from..to` to `out` until the budget is spent. Returns the index of the
+    /// Appends the entries `from..to` to `out` until the limit is reached. Returns the index of the
     /// first missing or damaged entry, if any.
     pub(super) fn read(
         &self,
         from: u64,
         to: u64,
-        budget: &mut Budget,
+        limit: &mut ReadLimit,
         out: &mut Vec<Record>,
     ) -> io::Result<Option<u64>> {
         let mut next = from;
@@ -119,7 +119,7 @@ impl Segments {
                 if record.index > next {
                     break;
                 }
-                if !budget.admit(&record) {
+                if !limit.admit(&record) {
                     return Ok(None);
                 }
                 out.push(record);

@@ -335,7 +335,7 @@ fn a_vote_waits_for_the_sync_of_every_earlier_append() {
     all_called.recv().unwrap().unwrap();
     assert_eq!(*order.lock(), [("append", true), ("vote", true), ("append after", true)]);
     assert_eq!(log.vote(), Some(vote(3)));
-    // Each vote is synced in both slots after the append before it, even within one batch.
+    // Each vote is synced in both slots after the append before it, even within one group commit.
     let synced = faults.order.lock().clone();
     let (log, vote) = (SyncTarget::Log, SyncTarget::Vote);
     assert_eq!(synced, [log, vote, vote, log, vote, vote]);

@@ -31,7 +31,7 @@ pub(super) struct Writer {
     clock: Arc<dyn Clock>,
     on_sync: Option<OnSync>,
     /// The operations that were taken from the queue, but not started.
-    batch: VecDeque<Op>,
+    group: VecDeque<Op>,
     /// The callback of the operation that waits in `sync_before`.
     next: Option<Done>,
     /// The callbacks of the operations that were started, but not yet synced.
@@ -67,7 +67,7 @@ impl Writer {
             vote,
             clock,
             on_sync,
-            batch: VecDeque::new(),
+            group: VecDeque::new(),
             next: None,
             pending: VecDeque::new(),
             appended: Appended::default(),
@@ -78,8 +78,8 @@ impl Writer {
 
     /// Runs until the log is closed or an operation fails.
     pub(super) fn run(mut self) {
-        while let Taken::Ops(batch) = self.shared.queue.take() {
-            self.batch = batch;
+        while let Taken::Ops(group) = self.shared.queue.take() {
+            self.group = group;
             if let Err(error) = caught(|| self.step()) {
                 return self.fail(&error);
             }
@@ -87,13 +87,13 @@ impl Writer {
         self.shared.queue.fail(Failure::closed());
     }
 
-    /// Executes the batch and syncs. Each operation counts as disk work, so that a hang shows.
+    /// Executes the group and syncs. Each operation counts as disk work, so that a hang shows.
     fn step(&mut self) -> io::Result<()> {
         if let Some(failure) = self.shared.queue.failure() {
             return Err(failure.error());
         }
         let work = self.shared.work.clone();
-        while let Some(op) = self.batch.pop_front() {
+        while let Some(op) = self.group.pop_front() {
             let _piece = work.begin();
             self.execute(op)?;
         }
@@ -254,7 +254,7 @@ impl Writer {
         tracing::error!(%error, "the log cannot be written; the node must stop");
         let failure = Failure::new(error);
         let waiting = self.shared.queue.fail(failure.clone());
-        let queued = self.batch.into_iter().chain(waiting).filter_map(|op| match op {
+        let queued = self.group.into_iter().chain(waiting).filter_map(|op| match op {
             Op::Append { done, .. }
             | Op::Vote { done, .. }
             | Op::Truncate { done, .. }

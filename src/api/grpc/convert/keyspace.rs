@@ -6,7 +6,10 @@ use crate::{
     error::{Error, Result},
     proto::v1 as pb,
     service::{KeyspaceName, Write},
-    state::{Command, KeyspaceInfo, Operation, Policy, SESSION_IDLE_MS, validate_keyspace_name},
+    state::{
+        Command, DEFAULT_SESSION_IDLE_MS, KeyspaceInfo, MAX_SESSION_IDLE_MS, MIN_SESSION_IDLE_MS,
+        Operation, Policy, validate_keyspace_name,
+    },
 };
 
 fn policy(policy: i32) -> Result<Option<Policy>> {
@@ -71,13 +74,14 @@ pub(in crate::api::grpc) fn keyspace_info(info: KeyspaceInfo) -> pb::Keyspace {
 ///
 /// The id is a secret, so it comes from the operating system's random numbers.
 pub(in crate::api::grpc) fn open_session(request: pb::OpenSessionRequest) -> Result<Operation> {
-    let (least, default, most) = SESSION_IDLE_MS;
+    let (least, most) = (MIN_SESSION_IDLE_MS, MAX_SESSION_IDLE_MS);
     let idle_ms = match u64::try_from(request.idle_ms) {
-        Ok(0) => default,
+        Ok(0) => DEFAULT_SESSION_IDLE_MS,
         Ok(ms) => ms,
         Err(_) => {
             return Err(Error::Invalid(format!(
-                "idle_ms is {}; choose {least} to {most}, or 0 for the default of {default}",
+                "idle_ms is {}; choose {least} to {most}, or 0 for the default of \
+                 {DEFAULT_SESSION_IDLE_MS}",
                 request.idle_ms
             )));
         }

@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     api::grpc::{
         context::Api,
         convert::{self, Batch},
@@ -125,7 +125,7 @@ pub(super) async fn run_group(api: Arc<Api>, mut group: RequestBatch, ctx: Ctx) 
     }
     let (count, is_write) = (group.results(), group.is_write());
     let mut bytes_left = MAX_READ_BYTES.get();
-    let (overflow, work) = (Overflow::Defer, &mut WorkBudget::new(&api.admission.work));
+    let (overflow, work) = (Overflow::Defer, &mut WorkQuota::new(&api.admission.work));
     let done = api.frontend.execute_in_turn(group, &mut bytes_left, overflow, work, ctx).await;
     let mut done = match done {
         Ok(done) => done,

@@ -12,7 +12,7 @@ use super::{
     strings::overwrite,
 };
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -235,7 +235,7 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
         let run = |step: &FieldAccess| {
             Ok::<_, Reply>(step.subcommand.run_over(step.range, &old, &mut changed))
         };
-        let replies = budget::collect(steps.iter().map(run))?;
+        let replies = quota::collect(steps.iter().map(run))?;
         for (at, part) in changed_runs(old, changed) {
             let old = string(txn.get(&key)?)?.unwrap_or_default();
             overwrite(txn, &key, old, at, &part.into())?;

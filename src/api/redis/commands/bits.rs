@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::strings::overwrite;
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -290,10 +290,10 @@ fn bitop(arguments: &Arguments) -> Result<Plan, Reply> {
             return Ok(Reply::Integer(0));
         }
         let byte = |at| how.of(values.iter().map(|value| value.get(at).copied().unwrap_or(0)));
-        // The request's budget is charged for every 4 KiB of input, at one step for 64 bytes.
+        // The request's quota is charged for every 4 KiB of input, at one step for 64 bytes.
         let (mut result, block) = (Vec::with_capacity(length), (4096 / values.len()).max(1));
         for start in (0..length).step_by(block) {
-            budget::step(block * values.len() / 64)?;
+            quota::step(block * values.len() / 64)?;
             result.extend((start..length.min(start + block)).map(byte));
         }
         write(txn, plain_set(&to, result.into(), Ttl::Never)?)?;

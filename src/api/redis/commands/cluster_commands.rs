@@ -15,7 +15,7 @@ use super::{
     keys::MAX_KEYS_BYTES,
 };
 use crate::{
-    admission::{budget, run_with_restarts},
+    admission::{quota, run_with_restarts},
     api::redis::{
         node::topology::{ClusterNode, ClusterShard, Port, Topology},
         planning::command::{Command, Flag, Keys, Run},
@@ -244,7 +244,7 @@ async fn keys_in_slot(
         let (mut count, mut keys, mut bytes) = (0_usize, Vec::new(), 0);
         // Keys with a popular hash tag make a partition large.
         for entry in view.iter().flat_map(|view| view.range(Range::default())) {
-            budget::step(1 + entry.key().len() / 256)?;
+            quota::step(1 + entry.key().len() / 256)?;
             if slot(entry.key()) != wanted {
                 continue;
             }
@@ -257,10 +257,10 @@ async fn keys_in_slot(
                 if bytes > MAX_KEYS_BYTES {
                     return Err(Reply::error("ERR the slot has too many keys; ask for fewer"));
                 }
-                budget::push(&mut keys, Reply::bulk(entry.key()))?;
+                quota::push(&mut keys, Reply::bulk(entry.key()))?;
             }
         }
-        if is_count { Ok(count.into()) } else { Reply::Array(keys).within_budget() }
+        if is_count { Ok(count.into()) } else { Reply::Array(keys).within_quota() }
     };
     let mut work = client.work();
     let done = run_with_restarts!(

@@ -18,7 +18,7 @@ use super::{
     keys::{SAME_KEY, copy, copy_options},
 };
 use crate::{
-    admission::{WorkBudget, run_with_restarts},
+    admission::{WorkQuota, run_with_restarts},
     api::redis::{
         node::{costs::CostClass, messages::tracking::WrittenKey},
         planning::command::{Command, Flag, Keys, Run},
@@ -313,7 +313,7 @@ struct StepAttempt<'a> {
     step: &'a CrossDatabaseStep,
     /// The step as a transaction.
     change: &'a ReadModifyWrite,
-    work: &'a mut WorkBudget,
+    work: &'a mut WorkQuota,
 }
 
 impl Routable for StepAttempt<'_> {
@@ -325,17 +325,21 @@ impl Routable for StepAttempt<'_> {
     }
 
     async fn run_at(&mut self, owner: Owner) -> Result<Option<Self::Output>, Error> {
-        let wanted = Wanted::Between(Words { from: 0, words: self.step.clone().words() });
+        let wanted = Wanted::Between(Words {
+            tags: Bytes::new(),
+            from: 0,
+            words: self.step.clone().words(),
+        });
         let writes = self.step.action != Action::Read;
         Ok(self.client.forward(owner, wanted, writes, self.work).await?.map(words_in))
     }
 }
 
-/// A command of several steps. They share one budget, because the value stays in memory between
+/// A command of several steps. They share one quota, because the value stays in memory between
 /// them.
 struct CrossDatabaseCommand<'a> {
     client: &'a mut Client,
-    work: WorkBudget,
+    work: WorkQuota,
 }
 
 impl<'a> CrossDatabaseCommand<'a> {
@@ -358,7 +362,7 @@ impl<'a> CrossDatabaseCommand<'a> {
         done
     }
 
-    /// Runs a step in the client's database, and again as a long request if it exceeds its budget.
+    /// Runs a step in the client's database, and again as a long request if it exceeds its quota.
     async fn step_anywhere(&mut self, step: CrossDatabaseStep) -> Result<Vec<Bytes>, Reply> {
         let Self { client, work } = self;
         let change = step.clone().into_txn();

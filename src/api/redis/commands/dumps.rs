@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -59,10 +59,10 @@ fn dump(arguments: &Arguments) -> Result<Plan, Reply> {
     })))
 }
 
-/// Encodes a value as a payload, and charges the request's budget for it.
+/// Encodes a value as a payload, and charges the request's quota for it.
 pub(super) fn encode(value: &Value) -> Result<Bytes, Reply> {
-    budget::reserve(value.bytes() + value.scratch_bytes())?;
-    budget::step(value.bytes() / rdb::CHECKSUM_STEP_BYTES)?;
+    quota::reserve(value.bytes() + value.scratch_bytes())?;
+    quota::step(value.bytes() / rdb::CHECKSUM_STEP_BYTES)?;
     Ok(rdb::encode(value))
 }
 
@@ -112,7 +112,7 @@ fn whole<T>(
     all: &Collection,
     convert: impl Fn(&[u8], Score) -> Option<T>,
 ) -> Result<Vec<T>, Reply> {
-    budget::reserve(all.len() * size_of::<T>())?;
+    quota::reserve(all.len() * size_of::<T>())?;
     let mut converted = Vec::with_capacity(all.len());
     converted.extend(all.iter().filter_map(|(element, score)| convert(element, score)));
     Ok(converted)

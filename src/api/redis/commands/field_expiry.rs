@@ -136,6 +136,14 @@ impl Time {
         Ok(if is_date { Self::At(ms) } else { Self::In(ms) })
     }
 
+    /// The TTL to store. A relative one counts from the commit.
+    fn ttl(self, caller: &Caller<'_>) -> Ttl {
+        match self {
+            Self::In(ms @ 1..) => Ttl::After(ms.unsigned_abs()),
+            _ => Ttl::At(self.deadline(caller)),
+        }
+    }
+
     /// The time by the replicated clock.
     fn deadline(self, caller: &Caller<'_>) -> UnixMillis {
         UnixMillis(match self {
@@ -284,7 +292,7 @@ fn expire(arguments: &Arguments, time: Time) -> Result<Plan, Reply> {
                 None => -2,
                 Some(before) if !condition.allows(deadline(before), Some(at)) => 0,
                 Some(_) => {
-                    changed.push((name.clone(), None, Ttl::At(at)));
+                    changed.push((name.clone(), None, time.ttl(caller)));
                     let is_over = at <= caller.now;
                     known.insert(name, (!is_over).then_some(at.0));
                     if is_over { 2 } else { 1 }
@@ -404,7 +412,7 @@ fn hgetex(arguments: &Arguments) -> Result<Plan, Reply> {
     Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let found = values(txn, &key, &fields)?;
         let ttl = match chosen {
-            Some(Change::Set(time)) => Some(Ttl::At(time.deadline(caller))),
+            Some(Change::Set(time)) => Some(time.ttl(caller)),
             Some(Change::Persist) => Some(Ttl::Never),
             Some(Change::Keep) | None => None,
         };
@@ -431,7 +439,7 @@ fn hsetex(arguments: &Arguments) -> Result<Plan, Reply> {
     })?;
     let names: Vec<_> = fields.iter().step_by(2).cloned().collect();
     let fields: Vec<_> =
-        fields.chunks_exact(2).map(|field| (field[0].clone(), field[1].clone())).collect();
+        fields.as_chunks().0.iter().map(|[name, value]| (name.clone(), value.clone())).collect();
     let key = arguments[1].clone();
     validate_key(&key)?;
     Ok(Plan::Optimistic(Box::new(move |txn, caller| {
@@ -442,7 +450,7 @@ fn hsetex(arguments: &Arguments) -> Result<Plan, Reply> {
             }
         }
         let ttl = match chosen {
-            Some(Change::Set(time)) => Ttl::At(time.deadline(caller)),
+            Some(Change::Set(time)) => time.ttl(caller),
             Some(Change::Keep) => Ttl::Keep,
             Some(Change::Persist) | None => Ttl::Never,
         };

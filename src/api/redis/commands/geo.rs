@@ -9,7 +9,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -175,7 +175,7 @@ fn geoadd(arguments: &Arguments) -> Result<Plan, Reply> {
         return Err(Reply::error(SYNTAX));
     }
     let members =
-        rest.chunks_exact(3).map(|one| Ok((one[2].clone(), score_of(point(&one[0], &one[1])?))));
+        rest.as_chunks().0.iter().map(|[x, y, name]| Ok((name.clone(), score_of(point(x, y)?))));
     super::sorted_sets::add(
         &arguments[1],
         members.collect::<Result<_, Reply>>()?,
@@ -434,7 +434,7 @@ impl Search {
                 let inside = page.into_iter().filter_map(|(member, score)| {
                     Some((member, self.shape.distance(center, point_of(score))?, score))
                 });
-                inside.take(missing).try_for_each(|one| budget::push(&mut found, one))?;
+                inside.take(missing).try_for_each(|one| quota::push(&mut found, one))?;
                 if is_last || planted::has(Bug::FirstPageOnly) {
                     break;
                 }
@@ -445,7 +445,7 @@ impl Search {
                 true => a.total_cmp(b),
                 false => b.total_cmp(a),
             };
-            budget::sort_by(&mut found, |_| 0, order)?;
+            quota::sort_by(&mut found, |_| 0, order)?;
         }
         found.truncate(self.count.map_or(usize::MAX, |(count, _)| count));
         Ok(found)
@@ -468,7 +468,7 @@ impl Search {
                 let shown = found
                     .into_iter()
                     .map(|(member, distance, score)| Ok(self.shown(member, distance, score)));
-                return budget::collect(shown).map(Reply::Array);
+                return quota::collect(shown).map(Reply::Array);
             };
             let kept = |distance: f64, score| match self.stores_distance {
                 true => Score::new(distance / self.unit).unwrap_or_default(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         planning::plan::Plan,
         protocol::{
@@ -133,7 +133,7 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
         group.see(&claim.consumer, now_ms);
         let mut claimed = BTreeSet::new();
         for id in &ids {
-            budget::step(ENTRY_STEPS)?;
+            quota::step(ENTRY_STEPS)?;
             let entry = pending_one(&stream, &name, *id);
             let Some(at) = find(&stream, *id) else {
                 // The entry is not in the stream, so it leaves the PEL.
@@ -196,11 +196,11 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
                 break;
             }
             attempts_left -= 1;
-            budget::step(ENTRY_STEPS)?;
+            quota::step(ENTRY_STEPS)?;
             match find(&stream, entry.id) {
                 None => {
                     group.confirm(entry);
-                    budget::push(&mut gone, Reply::bulk(entry.id.to_string()))?;
+                    quota::push(&mut gone, Reply::bulk(entry.id.to_string()))?;
                 }
                 Some(_) if idle(&entry, now_ms) < claim.min_idle_ms => continue,
                 Some(at) => {
@@ -209,7 +209,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
                         break;
                     };
                     claim.give(&mut group, entry, now_ms);
-                    budget::push(&mut claimed, reply)?;
+                    quota::push(&mut claimed, reply)?;
                 }
             }
             left -= 1;

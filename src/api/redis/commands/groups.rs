@@ -16,7 +16,7 @@ use super::{
     streams::Reading,
 };
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -246,7 +246,7 @@ fn xack(arguments: &Arguments) -> Result<Plan, Reply> {
         };
         let (stream, mut confirmed) = (group.stream.clone(), 0);
         for id in &ids {
-            budget::step(ENTRY_STEPS)?;
+            quota::step(ENTRY_STEPS)?;
             if let Some(entry) = pending_one(&stream, &name, *id) {
                 group.confirm(entry);
                 confirmed += 1;
@@ -288,7 +288,7 @@ fn xpending(arguments: &Arguments) -> Result<Plan, Reply> {
             indexes.start..end.map_or(indexes.end, |end| stream.pending_of(&name, end).start);
         search(&stream, indexes, consumer.as_deref(), |entry| {
             if found.len() < count && idle(&entry, now_ms) >= idle_ms {
-                budget::step(ENTRY_STEPS)?;
+                quota::step(ENTRY_STEPS)?;
                 found.push(Reply::Array(vec![
                     Reply::bulk(entry.id.to_string()),
                     Reply::bulk(entry.consumer),

@@ -247,12 +247,12 @@ fn hmset(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn set(arguments: &Arguments, reply: fn(i64) -> Reply) -> Result<Plan, Reply> {
-    let fields = arguments[2..].chunks_exact(2);
-    if !fields.remainder().is_empty() {
+    let (fields, rest) = arguments[2..].as_chunks::<2>();
+    if !rest.is_empty() {
         let name = String::from_utf8_lossy(&arguments[0]).to_ascii_lowercase();
         return Err(Reply::error(format!("ERR wrong number of arguments for '{name}' command")));
     }
-    let fields = fields.map(|field| (field[0].clone(), field[1].clone())).collect();
+    let fields = fields.iter().map(|field| (field[0].clone(), field[1].clone())).collect();
     edit(&arguments[1], HashEdit::Set { fields, if_absent: false }, reply)
 }
 

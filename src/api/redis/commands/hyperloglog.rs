@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::strings::rewrite;
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -251,7 +251,7 @@ fn sigma(mut x: f64) -> f64 {
 /// The registers of a key; `None` if it is missing.
 fn read(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Option<Box<Registers>>, Reply> {
     // All registers are visited.
-    budget::step(REGISTERS / 64)?;
+    quota::step(REGISTERS / 64)?;
     string(txn.get(key)?)?.as_deref().map(decode).transpose()
 }
 
@@ -274,7 +274,7 @@ fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
             Some(old) => decode(old)?,
             None => Box::new([0; REGISTERS]),
         };
-        budget::step(REGISTERS / 64 + elements.len())?;
+        quota::step(REGISTERS / 64 + elements.len())?;
         let mut has_changed = old.is_none();
         for (at, value) in elements.iter().map(|element| register_and_value(element)) {
             has_changed |= registers[at] < value;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -196,13 +196,13 @@ fn all_keys(view: &View, pattern: &Pattern) -> Result<Reply, Reply> {
     let (mut found, mut bytes) = (Vec::new(), 0);
     let range = Range { prefix: pattern.prefix(), ..Range::default() };
     for entry in view.range(range).skip(usize::from(planted::has(Bug::SkippedKey))) {
-        budget::step(1)?;
+        quota::step(1)?;
         if pattern.matches(entry.key()) {
             bytes += entry.key().len() + size_of::<Reply>();
             if bytes > MAX_KEYS_BYTES {
                 return Err(Reply::error(TOO_MANY_KEYS));
             }
-            budget::push(&mut found, Reply::bulk(entry.key()))?;
+            quota::push(&mut found, Reply::bulk(entry.key()))?;
         }
     }
     Ok(Reply::Array(found))
@@ -252,7 +252,7 @@ impl Scan {
                 return Ok((0, self.matching(&few)?));
             }
         }
-        budget::step(self.count)?;
+        quota::step(self.count)?;
         let mut entries = view.after(ScanCursor(self.cursor)).peekable();
         let (mut visited, mut cursor) = (Vec::new(), 0);
         while let Some((entry, after)) = entries.next() {
@@ -272,7 +272,7 @@ impl Scan {
         };
         let wanted =
             entries.iter().filter(|entry| is_of_type(entry) && self.pattern.matches(entry.key()));
-        budget::collect(wanted.map(|entry| Ok(Reply::bulk(entry.key()))))
+        quota::collect(wanted.map(|entry| Ok(Reply::bulk(entry.key()))))
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new(
 
 /// The most pairs of bytes that are compared. Each takes 4 bytes in the table.
 const MAX_PAIRS: usize = 32 * 1024 * 1024;
-/// The number of pairs that count as one step of the request's budget.
+/// The number of pairs that count as one step of the request's quota.
 const PAIRS_OF_STEP: usize = 64;
 
 /// The options LEN, IDX, WITHMATCHLEN and MINMATCHLEN, in this order.
@@ -82,8 +82,8 @@ fn lcs(arguments: &Arguments) -> Result<Plan, Reply> {
                 other.len()
             )));
         }
-        budget::step(pairs / PAIRS_OF_STEP)?;
-        budget::reserve(4 * pairs)?;
+        quota::step(pairs / PAIRS_OF_STEP)?;
+        quota::reserve(4 * pairs)?;
         Ok(reply(one, other, options))
     })
 }

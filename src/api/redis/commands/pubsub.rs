@@ -1,11 +1,10 @@
 //! Pub/Sub: SUBSCRIBE, UNSUBSCRIBE and their variants, PUBSUB, and the table row of PUBLISH.
 //!
-//! A message goes to the subscribers on this node at once, and to the other members in the
-//! background ([`Messaging::publish`](crate::service::Messaging::publish)). It arrives at most
-//! once. The members tell each other their subscribers
-//! ([`subscriptions`](crate::api::redis::node::messages::subscriptions)). Sharded Pub/Sub has a
-//! namespace of its own, which patterns do not match: inside the cluster, the name of a shard
-//! channel has a prefix. `internal_name` and `sharded` add that prefix, and `shown` removes it.
+//! A message reaches the subscribers on all nodes at most once, and in one order
+//! ([`Messaging::publish`](crate::service::Messaging::publish)). The members tell each other their
+//! subscribers ([`subscriptions`](crate::api::redis::node::messages::subscriptions)). Sharded
+//! Pub/Sub has a namespace of its own, which patterns do not match: inside the cluster, the name of
+//! a shard channel has a prefix. `internal_name` and `sharded` add it, and `shown` removes it.
 
 use std::collections::HashSet;
 
@@ -130,6 +129,7 @@ pub(crate) async fn subscribe(
         let notified = notified.map_err(|error| client.fail_setup(error))?;
         client.subscriber().notified = Some(notified);
     }
+    client.node.cluster.await_earlier_messages().await;
     let subscriber = client.subscriber();
     let confirm = |name: &Bytes| {
         subscriber.subscribe(kind, name);

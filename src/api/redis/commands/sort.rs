@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -147,7 +147,11 @@ impl Options {
         let (skip, count) = self.limit.unwrap_or((0, -1));
         let skip = usize::try_from(skip).unwrap_or(0).min(all.len());
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len() - skip);
-        let copied = |places| budget::collect(all.range(places).map(budget::copy));
+        if self.to.is_some() {
+            // Before the sort, for which a full node may never have the memory.
+            txn.check_elements(count.saturating_mul(self.get.len().max(1)))?;
+        }
+        let copied = |places| quota::collect(all.range(places).map(quota::copy));
         // A set has no defined order, so STORE sorts it alphabetically even with `BY nosort`.
         let is_set = all.value_type() == ValueType::Set;
         let by_name = self.keeps_order && is_set && self.to.is_some();
@@ -171,10 +175,10 @@ impl Options {
         elements: Vec<Bytes>,
         by_name: bool,
     ) -> Result<Vec<(Weight, Bytes)>, Reply> {
-        budget::reserve(elements.len() * size_of::<(Weight, Bytes)>())?;
+        quota::reserve(elements.len() * size_of::<(Weight, Bytes)>())?;
         let mut weighed = Vec::with_capacity(elements.len());
         for element in elements {
-            budget::step(1)?;
+            quota::step(1)?;
             let weight = match &self.by {
                 Some(pattern) => pattern.value(txn, &element)?,
                 None => Some(element.clone()),
@@ -197,7 +201,7 @@ impl Options {
             Weight::Text(Some(text)) => text.len() + element.len(),
             _ => element.len(),
         };
-        budget::sort_by(&mut weighed, bytes, order)?;
+        quota::sort_by(&mut weighed, bytes, order)?;
         Ok(weighed)
     }
 }
@@ -248,7 +252,7 @@ fn sort(arguments: &Arguments) -> Result<Plan, Reply> {
         };
         let gets = if options.get.is_empty() { &[Get::Element][..] } else { &options.get };
         let pairs = elements.iter().flat_map(|element| gets.iter().map(move |get| (element, get)));
-        let found = budget::collect(pairs.map(|(element, get)| match get {
+        let found = quota::collect(pairs.map(|(element, get)| match get {
             Get::Element => Ok(Reply::Bulk(element.clone())),
             Get::Value(None) => Ok(Reply::Null),
             Get::Value(Some(pattern)) => pattern.value(txn, element).map(Reply::value),

@@ -40,7 +40,7 @@ fn parse(
     by: Option<RangeKind>,
     backwards: bool,
 ) -> Result<(Wanted, bool), Reply> {
-    let (mut chosen, mut turned, mut limit, mut has_scores) = (by, backwards, None, false);
+    let (mut chosen, mut reversed, mut limit, mut has_scores) = (by, backwards, None, false);
     let is_general = by.is_none() && !backwards;
     let mut rest = &arguments[2..];
     while let [option, after @ ..] = rest {
@@ -53,7 +53,7 @@ fn parse(
             }
             (b"byscore", _) if is_general => chosen = Some(RangeKind::Score),
             (b"bylex", _) if is_general => chosen = Some(RangeKind::Name),
-            (b"rev", _) if is_general => turned = true,
+            (b"rev", _) if is_general => reversed = true,
             _ => return Err(Reply::error(SYNTAX)),
         }
     }
@@ -69,7 +69,7 @@ fn parse(
         ));
     }
     // With REV, the higher score or member comes first. Ranks count from the other end instead.
-    let (low, high) = match (turned, by) {
+    let (low, high) = match (reversed, by) {
         (true, RangeKind::Score | RangeKind::Name) => (&arguments[1], &arguments[0]),
         _ => (&arguments[0], &arguments[1]),
     };
@@ -84,7 +84,7 @@ fn parse(
         Some((skip, _)) if skip < 0 => (0, 0),
         Some((skip, count)) => (skip as u64, u64::try_from(count).unwrap_or(u64::MAX)),
     };
-    Ok((Wanted::Elements { span, backwards: turned, skip, most }, has_scores))
+    Ok((Wanted::Elements { span, backwards: reversed, skip, most }, has_scores))
 }
 
 fn range(arguments: &Arguments, by: Option<RangeKind>, backwards: bool) -> Result<Plan, Reply> {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::{
         planning::{elements::count_common, plan::Plan},
         protocol::{
@@ -119,7 +119,7 @@ impl Union {
         };
         let mut found = combined(self.how, sets, merge)?;
         let order = |(a, one): &(&[u8], Score), (b, other): &(_, _)| (one, a).cmp(&(other, b));
-        budget::sort_by(&mut found, |(member, _)| member.len(), order)?;
+        quota::sort_by(&mut found, |(member, _)| member.len(), order)?;
         Ok(found)
     }
 }

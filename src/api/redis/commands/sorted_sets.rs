@@ -271,7 +271,7 @@ fn zadd(arguments: &Arguments) -> Result<Plan, Reply> {
         return Err(Reply::error("ERR INCR option supports a single increment-element pair"));
     }
     // One bad score refuses all.
-    let pairs = rest.chunks_exact(2).map(|pair| Ok((pair[1].clone(), score(&pair[0])?)));
+    let pairs = rest.as_chunks().0.iter().map(|[text, name]| Ok((name.clone(), score(text)?)));
     let mut pairs = pairs.collect::<Result<Vec<_>, Reply>>()?;
     match pairs.pop() {
         Some((member, by)) if adds => increment(&arguments[1], member, by, rule),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::help::{self, other_subcommand};
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::{
         planning::plan::Plan,
         protocol::{
@@ -26,7 +26,7 @@ use crate::{
     state::{EntryId, Pending, Removed, StreamMetadata, validate_key},
 };
 
-/// The steps of the request's budget that describing one consumer group costs.
+/// The steps of the request's quota that describing one consumer group costs.
 const STEPS_PER_GROUP: usize = 64;
 
 /// The form of XINFO.
@@ -140,13 +140,13 @@ fn full(stream: &Collection, most: usize) -> Result<Reply, Reply> {
 }
 
 /// The name and the last delivered ID of each consumer group. Like the iterators of a
-/// [`Collection`], this one stops early if the request's budget runs out.
+/// [`Collection`], this one stops early if the request's quota runs out.
 fn groups(stream: &Collection) -> impl Iterator<Item = (&[u8], EntryId)> {
     let first = stream.at(0).and_then(StreamMetadata::of);
     let mut at = usize::from(matches!(first, Some(StreamMetadata::Last(_))));
     std::iter::from_fn(move || match stream.at(at).and_then(StreamMetadata::of)? {
         StreamMetadata::Group { group, last } => {
-            budget::step(STEPS_PER_GROUP + group.len() / budget::STEP_BYTES).ok()?;
+            quota::step(STEPS_PER_GROUP + group.len() / quota::STEP_BYTES).ok()?;
             at = stream.marks_of(group).end;
             Some((group, last))
         }
@@ -213,12 +213,12 @@ fn full_group(
         total += 1;
         if total <= most {
             let entry = vec![id(), Reply::bulk(consumer), time(), times()];
-            budget::push(&mut all, Reply::Array(entry))?;
+            quota::push(&mut all, Reply::Array(entry))?;
         }
         let (count, own) = of_consumers.entry(consumer).or_default();
         *count += 1;
         if *count <= most {
-            budget::push(own, Reply::Array(vec![id(), time(), times()]))?;
+            quota::push(own, Reply::Array(vec![id(), time(), times()]))?;
         }
     }
     let deliveries = last_deliveries(stream, name);

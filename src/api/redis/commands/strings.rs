@@ -311,13 +311,13 @@ fn getex(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// Reads `KEY VALUE ...`.
 fn pairs(arguments: &Arguments) -> Result<Vec<Operation>, Reply> {
-    let pairs = arguments[1..].chunks_exact(2);
+    let (pairs, rest) = arguments[1..].as_chunks();
     let name = || String::from_utf8_lossy(&arguments[0]).to_ascii_lowercase();
-    if !pairs.remainder().is_empty() {
+    if !rest.is_empty() {
         let why = format!("ERR wrong number of arguments for '{}' command", name());
         return Err(Reply::error(why));
     }
-    pairs.map(|pair| plain_set(&pair[0], checked(&pair[1])?, Ttl::Never)).collect()
+    pairs.iter().map(|[key, value]| plain_set(key, checked(value)?, Ttl::Never)).collect()
 }
 
 fn mset(arguments: &Arguments) -> Result<Plan, Reply> {

@@ -146,6 +146,10 @@ mod tests {
         for command in BY_NAME.values() {
             let is_pop = ["pop", "lmove", "getdel"].iter().any(|word| command.name.contains(word));
             assert_eq!(command.has(Flag::Pops), is_pop, "{}", command.name);
+            // A blocking pop goes back in another way. Sets are no queues, and moves lose no job.
+            let is_lone = command.name.contains("pop") && command.name.starts_with(['l', 'r', 'z']);
+            let goes_back = is_lone && command.name != "rpoplpush";
+            assert_eq!(command.has(Flag::GoesBack), goes_back, "{}", command.name);
         }
     }
 }

@@ -67,6 +67,8 @@ impl Handler<'_> {
 
     /// Runs a blocking command, and replies. Popped elements go back if the reply cannot be sent.
     pub(super) async fn wait_for(&mut self, wait: Wait) -> Result<(), End> {
+        // Its elements go back even if this future is dropped.
+        self.connection.defer_cut(false);
         let PollResult { taken, reply } = self.find(wait).await?;
         let Some(taken) = taken else { return self.answer(reply).await };
         let sent = self.deliver(reply).await;
@@ -223,7 +225,11 @@ impl Handler<'_> {
         let mut work = self.client.work();
         let found = run_with_restarts!(
             work,
-            self.client.take_anywhere(wait, ticket, consistency, &mut work).await,
+            {
+                let pops = self.client.pops;
+                let poll = self.client.take_anywhere(wait, ticket, consistency, &mut work);
+                self.wire.outlast(pops, std::pin::pin!(poll)).await
+            },
             self.wait_for_turn(&mut work).await?
         );
         if let Ok(Some(PollResult { reply, .. })) = &found {

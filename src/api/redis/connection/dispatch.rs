@@ -56,6 +56,9 @@ impl Handler<'_> {
         if let Ok(command) = admitted {
             self.client.pops |= command.has(Flag::Pops);
             self.present_pop = command.has(Flag::GoesBack).then(|| arguments[..].into());
+            if self.present_pop.is_some() || !self.client.pops {
+                self.connection.defer_cut(self.client.pops);
+            }
             monitor::show(&self.client, command, &arguments);
             if self.node.metrics.key_samples.is_active() {
                 self.sample(command, &arguments);

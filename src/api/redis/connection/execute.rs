@@ -5,9 +5,11 @@
 //! *holds* plain commands, in case such a command follows. To *settle* a queue is to execute its
 //! commands and write their replies. A command that fits neither runs *solo*, on its own snapshot.
 
+use std::pin::pin;
+
 use super::{Handler, ends::End};
 use crate::{
-    admission::{WorkBudget, run_with_restarts},
+    admission::{WorkQuota, run_with_restarts},
     api::redis::{
         execution::remote::{
             message::{Origin, RemoteCommand},
@@ -21,6 +23,7 @@ use crate::{
     },
     error::Error,
     observe::RedisRoute,
+    state::Right,
 };
 
 /// The error of commands whose client has left too many replies unread.
@@ -47,11 +50,17 @@ impl Handler<'_> {
                 Box::pin(self.run_solo(&transaction, &origin, writes)).await?;
             }
             Plan::Publish(published) => {
-                self.settle_pipeline().await?;
-                self.may_begin()?;
-                self.timer.start();
-                let reply = Box::pin(self.client.publish(&published)).await;
-                self.reply(reply.unwrap_or_else(|error| error));
+                if self.pipeline.has_requests() {
+                    self.settle_pipeline().await?;
+                }
+                if let Err(error) = self.client.check_channel(&published.channel, Right::Write) {
+                    self.pipeline.push_reply(error.into());
+                    return Ok(());
+                }
+                self.pipeline.push_reply(self.node.channels.receivers(&published).into());
+                if self.pipeline.push_message(published) {
+                    self.settle_pipeline().await?;
+                }
             }
         }
         Ok(())
@@ -84,7 +93,11 @@ impl Handler<'_> {
             true => Err(unread()),
             false => run_with_restarts!(
                 work,
-                self.client.transact_anywhere(transaction, origin, writes, &mut work).await,
+                {
+                    let pops = self.client.pops;
+                    let run = self.client.transact_anywhere(transaction, origin, writes, &mut work);
+                    self.wire.outlast(pops, pin!(run)).await
+                },
                 self.wait_for_turn(&mut work).await?
             ),
         };
@@ -152,7 +165,10 @@ impl Handler<'_> {
         let (places, pieces): (Vec<_>, Vec<_>) = pieces.into_iter().map(split).unzip();
         let done = match self.wire.is_over() {
             true => places.iter().map(|_| Err(unread())).collect(),
-            false => self.client.run_batched(pieces, &[]).await,
+            false => {
+                let pops = self.client.pops;
+                self.wire.outlast(pops, pin!(self.client.run_batched(pieces, &[]))).await
+            }
         };
         // An error also answers the commands. `needs_text`: the leader does not know a script.
         let first = done.first().and_then(|first| first.as_ref().ok());
@@ -196,7 +212,8 @@ impl Handler<'_> {
     /// Fails if the client has gone, and its next commands are stale or could lose a job.
     pub(super) fn may_begin(&self) -> Result<(), End> {
         self.wire.check_fresh()?;
-        let must_end = self.has_given_up || self.client.pops && self.wire.is_lost();
+        let must_end = self.has_given_up
+            || self.client.pops && (self.wire.is_lost() || self.connection.is_cut());
         if must_end { Err(End::Left) } else { Ok(()) }
     }
 
@@ -217,7 +234,7 @@ impl Handler<'_> {
     /// which would take the memory for the next one.
     pub(super) async fn wait_for_turn(
         &mut self,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Result<(), Error>, End> {
         self.wire.send_all_but(0).await?;
         Ok(self.client.wait_for_turn(work, self.wire.presence()).await)
@@ -232,6 +249,11 @@ impl Handler<'_> {
 
     /// Executes the pipeline group by group, and writes the replies after each group.
     pub(super) async fn settle_pipeline(&mut self) -> Result<(), End> {
+        if let Some(messages) = self.pipeline.take_messages() {
+            self.may_begin()?;
+            self.timer.start();
+            Box::pin(self.client.publish_all(messages)).await;
+        }
         let mut work = self.client.work();
         loop {
             if self.pipeline.has_reply() {
@@ -265,7 +287,13 @@ impl Handler<'_> {
                 self.pipeline.refuse(group, &unread());
             } else {
                 let (frontend, weight) = (&self.node.frontend, group.size());
-                self.pipeline.execute(group, &mut self.client, frontend, &mut work, begun).await;
+                let (pops, client) = (self.client.pops, &mut self.client);
+                self.wire
+                    .outlast(
+                        pops,
+                        pin!(self.pipeline.execute(group, client, frontend, &mut work, begun)),
+                    )
+                    .await;
                 // Large values divide a command into many groups, and local reads may never yield.
                 if self.pipeline.is_in_command() && pacing::is_over(weight) {
                     self.throttle().await;

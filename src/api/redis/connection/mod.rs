@@ -96,6 +96,7 @@ pub(crate) async fn serve(
         handler.refuse();
     }
     let finished = Box::pin(handler.wire.finish()).await;
+    Box::pin(handler.wire.settle_doubt()).await;
     let why = match end {
         End::Lost(error) => return Err(error),
         End::Killed => "another client has sent CLIENT KILL",
@@ -216,7 +217,9 @@ impl Handler<'_> {
             self.invalidate();
             if has_sent {
                 // Boxed, so that an idle connection does not keep its size.
-                Box::pin(self.run_traced()).await?;
+                let done = Box::pin(self.run_traced()).await;
+                self.connection.defer_cut(false);
+                done?;
                 // Again, for the keys that the client itself has just written.
                 self.invalidate();
             }

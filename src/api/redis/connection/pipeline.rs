@@ -6,7 +6,8 @@
 //!
 //! Each command becomes *requests* for the service. A *group* of requests runs together, and each
 //! request yields one *outcome*. Once a command has all its outcomes, its `Answer` makes the reply.
-//! A command that the log refuses for its size is *handed on*: it runs solo instead.
+//! A command that the log refuses for its size is *handed on*: it runs solo instead. The messages
+//! of neighbouring PUBLISH commands travel together too, before all requests.
 
 use std::{collections::VecDeque, iter::repeat_n};
 
@@ -17,7 +18,7 @@ use super::{
     steps::{accepted, by_slot, in_steps},
 };
 use crate::{
-    admission::{ITEM_BYTES, WorkBudget, offload},
+    admission::{ITEM_BYTES, WorkQuota, offload},
     api::redis::{
         execution::remote::message::RemoteCommand,
         node::messages::tracking::WrittenKey,
@@ -29,7 +30,7 @@ use crate::{
     observe::RedisRoute,
     planted::{self, Bug},
     service::{
-        AtomicRead, Completed, Frontend, Overflow, ReadKeys, Request, RequestBatch,
+        AtomicRead, Completed, Frontend, Overflow, Published, ReadKeys, Request, RequestBatch,
         outcomes::CommitOutcome, read_too_large,
     },
     state::{MAX_BATCH_BYTES, METERED_LEVEL, Operation, Outcome, Txn, TxnOperation},
@@ -42,6 +43,8 @@ threshold! {
 }
 /// The most commands that wait while the node's memory is short.
 const FEW_COMMANDS: usize = 32;
+/// The most bytes of messages that wait at once.
+const MAX_MESSAGE_BYTES: usize = 32 * 1024;
 /// The capacity that the queues of an empty pipeline keep.
 const IDLE_CAPACITY: usize = 32;
 threshold! {
@@ -65,6 +68,8 @@ pub(crate) struct Pipeline {
     bytes: usize,
     /// The parts of the last group that the service has postponed. They run next.
     deferred: VecDeque<RequestBatch>,
+    /// The messages of the first commands, and their bytes. Boxed, because most clients have none.
+    messages: Option<Box<(Vec<Published>, usize)>>,
 }
 
 struct UnansweredCommand {
@@ -102,8 +107,9 @@ impl Pipeline {
 
     /// Checks every field, so that a spare pipeline passes no data to another connection.
     fn holds_nothing(&self) -> bool {
-        let Self { commands, requests, outcomes, bytes, deferred } = self;
+        let Self { commands, requests, outcomes, bytes, deferred, messages } = self;
         commands.len() + requests.len() + outcomes.len() + deferred.len() + bytes == 0
+            && messages.is_none()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -225,6 +231,25 @@ impl Pipeline {
         });
     }
 
+    /// Whether a command waits that a new message must not overtake.
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty() || !self.deferred.is_empty() || !self.outcomes.is_empty()
+    }
+
+    /// Adds the message of the last command. Returns whether the messages must leave now.
+    pub(crate) fn push_message(&mut self, published: Published) -> bool {
+        debug_assert!(!self.has_requests(), "a message overtakes an earlier command");
+        let (messages, bytes) = &mut **self.messages.get_or_insert_default();
+        *bytes += published.bytes();
+        messages.push(published);
+        *bytes >= MAX_MESSAGE_BYTES
+    }
+
+    /// Takes the messages, which must be published before any reply or request.
+    pub(crate) fn take_messages(&mut self) -> Option<Vec<Published>> {
+        self.messages.take().map(|messages| messages.0)
+    }
+
     /// Whether the first command is done.
     pub(crate) fn has_reply(&self) -> bool {
         self.commands.front().is_some_and(|first| first.outcomes <= self.outcomes.len())
@@ -262,7 +287,7 @@ impl Pipeline {
         group: RequestBatch,
         client: &mut Client,
         frontend: &Frontend,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         begun: Instant,
     ) {
         let (count, is_write) = (group.results(), group.is_write());
@@ -355,13 +380,8 @@ impl Pipeline {
                 };
                 if let Some(request) = refused {
                     self.requests.push_front(request);
-                    if planted::has(Bug::OvertakenSearch)
-                        && group.as_ref().is_some_and(RequestBatch::is_write)
-                        && let Some(Request::Write(write)) = self.requests.front()
-                        && write.operation.is_search()
-                        && matches!(self.requests.get(1), Some(Request::Read(_)))
-                    {
-                        self.requests.swap(0, 1);
+                    if planted::has(Bug::OvertakenSearch) {
+                        plant_overtaken_search(group.as_ref(), &mut self.requests);
                     }
                     return group;
                 }
@@ -412,4 +432,15 @@ fn of_transaction(answer: Answer) -> Answer {
         let completed = |outcome| Completed { outcome: accepted(outcome), ttl_clock };
         answer(&mut results.into_iter().map(completed))
     })
+}
+
+/// [`Bug::OvertakenSearch`]: lets a read overtake the search that a group of writes has refused.
+fn plant_overtaken_search(group: Option<&RequestBatch>, requests: &mut VecDeque<Request>) {
+    if group.is_some_and(RequestBatch::is_write)
+        && let Some(Request::Write(write)) = requests.front()
+        && write.operation.is_search()
+        && matches!(requests.get(1), Some(Request::Read(_)))
+    {
+        requests.swap(0, 1);
+    }
 }

@@ -11,7 +11,7 @@ use super::{
     wire::{BACKLOG_BYTES, IDLE_BYTES},
 };
 use crate::{
-    admission::{WorkBudget, offload},
+    admission::{WorkQuota, offload},
     api::redis::{
         execution::blocking::unsent::UnsentPop,
         node::{
@@ -35,7 +35,7 @@ const GIVEN_UP: Duration = Duration::from_secs(1);
 
 impl Handler<'_> {
     /// Writes the replies to the commands of the pipeline that are done.
-    pub(super) async fn write_replies(&mut self, work: &mut WorkBudget) -> Result<(), End> {
+    pub(super) async fn write_replies(&mut self, work: &mut WorkQuota) -> Result<(), End> {
         // Only a request with a permit has copied values. Other values share the state's memory,
         // and count once they are written.
         let copied = if work.covers(0) { work.bytes() } else { 0 };
@@ -69,7 +69,7 @@ impl Handler<'_> {
 
     /// Moves the permit of `work` to the next reply. A permit that is too small is released,
     /// because nobody may hold memory while waiting for more.
-    pub(super) fn take_permit(&mut self, work: &mut WorkBudget, reply: &Reply) {
+    pub(super) fn take_permit(&mut self, work: &mut WorkQuota, reply: &Reply) {
         let is_enough = work.covers(0) && work.covers(reply.value_bytes());
         self.permit = work.take_permit().filter(|_| is_enough);
     }

@@ -7,6 +7,19 @@
 //!                     |                ^
 //!                     +----------------+  if it must read before it writes
 //! ```
+//!
+//! The log hands on a command whose reply exceeds 4 MiB, because every member would build that
+//! reply. A batch hands on whatever takes over 2 ms, replies with over 60 KiB, lacks a permission
+//! or aborts, because all clients wait for a batch. Apply and a run on a snapshot both ask `aborts`
+//! whether an error ends the transaction, so no command or script can ignore such an error.
+//!
+//! The client's node runs a batch itself if an older leader cannot, so that a hot key stays fast
+//! during an upgrade. It also does so for a PUBLISH in MULTI, whose reply counts that node's
+//! subscribers.
+//!
+//! A cached call carries the versions of the function libraries that its node knows, and the leader
+//! compares them. The calls of a pipeline, and calls on several shards, use a linearizable read of
+//! the libraries instead.
 
 use crate::{
     api::redis::values::operations::Operations,

@@ -7,8 +7,8 @@
 //! # Terms
 //! * The *request budget* and the *response budget* are the node's memory for large requests and
 //!   for unread replies. A *loan* is free memory that a connection borrows in addition.
-//! * A `ClientsTurn` marks that the node waits for the client to read or to send. Under memory
-//!   pressure, the node may close a connection that stalls in its turn.
+//! * A `ClientWait` marks that the node waits for the client to read or to send. Under memory
+//!   pressure, the node may close a connection that stalls meanwhile.
 //!
 //! # Invariants
 //! * The node executes commands while few bytes of replies are pending, or while replies are
@@ -25,6 +25,7 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     io,
+    net::Shutdown,
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
@@ -35,22 +36,26 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncReadExt, AsyncWrite, Interest, Ready},
-    time::{Instant, sleep},
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+    time::{Instant, sleep, timeout},
 };
 
 use super::{ends::End, spares::Spares, unsent_pops::UnsentPops};
 use crate::{
     admission::{
-        ClientsTurn, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
+        ClientWait, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
         RequestMemory, ResponseBudget, ResponsePermit, Shortage, socket,
     },
+    api::redis::protocol::reply::Version,
     api::redis::{
         execution::blocking::unsent::UnsentPop,
         node::{Node, clients::ClientHandle},
         protocol::reply::Output,
     },
+    context::POP_TIMEOUT,
     error,
+    error::Error,
     memory::{self, SocketCharge},
     net::Stream,
 };
@@ -60,6 +65,8 @@ pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long after their arrival the commands of a lost client may begin. Later, they could
 /// overwrite what the client has written since on another connection.
 const FRESH: Duration = Duration::from_secs(1);
+/// How long a client's host may take to answer a reply with a reset: more than a round trip.
+const RESET_TIME: Duration = Duration::from_secs(1);
 /// The most bytes that are read ahead from a client that waits for elements.
 const MAX_READ_AHEAD: usize = 256 * 1024;
 /// The largest input buffer that an idle or blocked client keeps.
@@ -113,13 +120,13 @@ pub(crate) struct Wire<'a> {
     /// The part of the node's response budget that the buffers take. Small ones take none.
     budget: Option<ResponsePermit>,
     /// Set while the client leaves replies unread.
-    unread: Option<ClientsTurn>,
+    unread: Option<ClientWait>,
     /// The part of the request budget that a large request holds until it has run.
     request: Option<RequestMemory>,
     /// Replaces `request` while the request arrives, if the node has free memory.
     request_loan: Option<Loan>,
     /// Set while the client must finish a request. Boxed, to keep an idle connection small.
-    unfinished: Option<Box<ClientsTurn>>,
+    unfinished: Option<Box<ClientWait>>,
     /// The part of the request budget for a large input buffer, which takes many commands at once.
     read_buffer_memory: Option<RequestMemory>,
     /// Whether neither side reads: the client leaves its replies, and the node has no room to read
@@ -313,10 +320,10 @@ impl<'a> Wire<'a> {
 
     /// Notes an incomplete request of `bytes` that needs nothing of the request budget.
     pub(crate) fn expect_rest(&mut self, bytes: usize) {
-        let turn = self.unfinished.take();
+        let wait = self.unfinished.take();
         self.release();
         self.unfinished = (bytes >= RequestBudget::TINY_BYTES)
-            .then(|| turn.unwrap_or_else(|| self.connection.wait_for_request().into()));
+            .then(|| wait.unwrap_or_else(|| self.connection.wait_for_request().into()));
     }
 
     /// Takes memory to run a request of this size. Returns false if it must [wait](Self::reserve).
@@ -406,6 +413,9 @@ impl<'a> Wire<'a> {
                     sent?;
                 }
                 end = peer.killed() => return Err(end),
+                () = connection.cut() => {
+                    return Err(End::Lost(io::ErrorKind::ConnectionAborted.into()));
+                }
             }
         };
         ResponseBudget::merge(&mut self.budget, room);
@@ -456,9 +466,53 @@ impl<'a> Wire<'a> {
         self.lost.is_some()
     }
 
+    /// Awaits the outcome of a command. If that `pops`, its client gets an error after a minute,
+    /// and loses its connection. The node waits on, so that the job can go back.
+    pub(crate) async fn outlast<T>(
+        &mut self,
+        pops: bool,
+        mut outcome: Pin<&mut impl Future<Output = T>>,
+    ) -> T {
+        if pops {
+            match Box::pin(timeout(POP_TIMEOUT, &mut outcome)).await {
+                Ok(outcome) => return outcome,
+                Err(_) => Box::pin(self.give_up_on_pop()).await,
+            }
+        }
+        outcome.await
+    }
+
+    async fn give_up_on_pop(&mut self) {
+        if !self.is_lost() {
+            let why = "the pop was not committed within a minute; if it is later, the job of a \
+                       single pop goes back";
+            self.output.write(Version::Two, Error::OutcomeUnknown(why.into()).into());
+            drop(poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await);
+        }
+        self.connection.log_closing("its pop was not committed within a minute");
+        self.settle_doubt().await;
+        drop(SockRef::from(socket(self.stream)).shutdown(Shutdown::Both));
+        self.lose(io::ErrorKind::TimedOut);
+    }
+
     /// Keeps the pop of the last reply until that is sent.
     pub(crate) fn keep_until_sent(&mut self, pop: UnsentPop) {
         self.unsent_pops.get_or_insert_default().push(pop, self.output.unsent_bytes());
+    }
+
+    /// Ends the connection if pops are in doubt, and lets them go back if the client resets it.
+    pub(crate) async fn settle_doubt(&mut self) {
+        let Some(pops) = self.unsent_pops.take_if(|pops| pops.has_doubted()) else { return };
+        let closed = async {
+            // A socket loses its peer by a reset, or once the client has acknowledged its end.
+            socket(self.stream).peer_addr()?;
+            self.stream.shutdown().await?;
+            while socket(self.stream).peer_addr().is_ok() {
+                sleep(RESET_TIME / 100).await;
+            }
+            self.stream_error()
+        };
+        pops.end_doubt(matches!(timeout(RESET_TIME, closed).await, Ok(Err(_))));
     }
 
     /// The slow path of `send_all_but`: the socket is full. Sends and reads ahead in turn.
@@ -473,16 +527,16 @@ impl<'a> Wire<'a> {
             let (has_budget, is_full) = (self.take_budget(), self.is_full());
             // A client that gets no memory at all may be blocked in its write, and so waits for the
             // node. It must not count as stalled.
-            let is_its_turn = has_budget
+            let waits_for_client = has_budget
                 || self.request.as_ref().is_some_and(RequestMemory::is_large)
                 || RequestBudget::is_needed(Loan::bytes_of(&self.request_loan))
                 || self.budget.as_ref().is_some_and(|budget| budget.bytes() > 0);
-            if !is_its_turn {
+            if !waits_for_client {
                 // Nor can it finish a small request meanwhile.
                 self.release();
             }
             self.unread =
-                is_its_turn.then(|| self.unread.take().unwrap_or_else(|| connection.wait()));
+                waits_for_client.then(|| self.unread.take().unwrap_or_else(|| connection.wait()));
             // If the replies are smaller than their commands, executing more commands frees memory.
             let saves_memory =
                 most == BACKLOG_BYTES && !is_full && self.buffered_bytes() < self.received;
@@ -497,6 +551,9 @@ impl<'a> Wire<'a> {
                     false => give_way.set(connection.give_way()),
                 },
                 end = peer.killed() => return Err(end),
+                () = connection.cut() => {
+                    return Err(End::Lost(io::ErrorKind::ConnectionAborted.into()));
+                }
                 never = &mut give_way => match never {},
                 never = &mut make_room, if !has_budget => match never {},
                 () = sleep(PERMIT_TIMEOUT / 10), if !has_budget => {}
@@ -534,11 +591,9 @@ impl<'a> Wire<'a> {
         Presence::of(socket(self.stream))
     }
 
-    /// Whether the client has closed its connection, as far as this node knows yet. What the client
-    /// sent before may still be unread.
+    /// Whether the client has closed its side. What it sent before may still be unread.
     pub(crate) fn has_gone(&self) -> bool {
-        let ready = socket(self.stream).ready(Interest::READABLE).now_or_never();
-        self.is_lost() || ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
+        self.is_lost() || is_closed_by_peer(socket(self.stream))
     }
 
     /// Whether the pending replies have reached their limit, so that commands must be refused.
@@ -597,6 +652,9 @@ impl<'a> Wire<'a> {
         if self.output.is_empty() {
             return Poll::Ready(Ok(()));
         }
+        if self.unsent_pops.is_some() && self.has_gone() {
+            self.unsent_pops.iter_mut().for_each(|pops| pops.begin_doubt());
+        }
         while let Some(next) = self.output.next() {
             let written = Pin::new(&mut *self.stream).poll_write(cx, next);
             self.connection.record_write(&written);
@@ -611,7 +669,7 @@ impl<'a> Wire<'a> {
         }
         ready!(self.connection.poll_flush(self.stream, cx))?;
         self.output.flushed();
-        self.unsent_pops = None;
+        self.unsent_pops.take_if(|pops| !pops.has_doubted());
         (self.unread, self.received, self.has_messages) = (None, 0, false);
         self.keep_loan_for_ahead();
         Poll::Ready(Ok(()))
@@ -658,4 +716,18 @@ impl<'a> Wire<'a> {
     fn stream_error(&self) -> io::Result<()> {
         socket(self.stream).take_error()?.map_or(Ok(()), Err)
     }
+}
+
+/// Asks the kernel. What the runtime knows of a socket is old if the process has just been stalled.
+#[cfg(target_os = "linux")]
+fn is_closed_by_peer(socket: &TcpStream) -> bool {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    poll(&mut [PollFd::new(socket, PollFlags::RDHUP)], Some(&Timespec::default())) == Ok(1)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_closed_by_peer(socket: &TcpStream) -> bool {
+    use tokio::io::{Interest, Ready};
+    let ready = socket.ready(Interest::READABLE).now_or_never();
+    ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
 }

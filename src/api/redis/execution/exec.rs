@@ -98,7 +98,7 @@ pub(crate) fn plan(
         }
     });
     let (mut remote, mut steps): (Vec<_>, _) = (remote.collect(), steps);
-    // Operations take memory outside the request's budget. So a large transaction runs on a copy if
+    // Operations take memory outside the request's quota. So a large transaction runs on a copy if
     // it has more arguments than one command may have, or if apply is not metered yet.
     let wants_copy = packed.as_ref().is_some_and(|packed| {
         arguments > packed.limit.elements()
@@ -118,7 +118,7 @@ pub(crate) fn plan(
     let joined = (!wants_copy).then(|| Joined::of(&steps)).flatten();
     let splits = client.check_transaction(&remote, joined.is_some())?;
     *origin = Origin::Remote(remote);
-    // With more reads, the transaction runs on a copy, where its budget limits it.
+    // With more reads, the transaction runs on a copy, where its quota limits it.
     let has_few_reads = |joined: &Joined| match joined.writes() || !watched.is_empty() {
         true => joined.reads <= MAX_TXN_OPERATIONS,
         false => joined.reads <= MAX_QUERY_KEYS,
@@ -148,7 +148,7 @@ fn interleave<T>(steps: Vec<T>, runs: &[SharedRun], packed: fn(Arc<[Bytes]>) -> 
     all
 }
 
-/// Makes a step of each command. Commands that use no data run here, outside the request's budget,
+/// Makes a step of each command. Commands that use no data run here, outside the request's quota,
 /// because they cannot be restarted. So their replies have a limit of their own.
 fn steps_of(
     client: &mut Client,

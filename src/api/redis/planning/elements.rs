@@ -62,7 +62,7 @@ impl Plan {
         if pattern.is_cheap() {
             return Self::look(key, value_type, wanted, move |result| reply(result, &pattern));
         }
-        // Only a transaction has a budget while it makes its reply.
+        // Only a transaction has a quota while it makes its reply.
         let (own, look) = (key.clone(), CollectionQuery { value_type, wanted });
         Self::optimistic([key], move |txn| Ok(reply(txn.query(&own, &look)?, &pattern)))
     }

@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         protocol::{
             errors::WRONG_TYPE,
@@ -171,8 +171,8 @@ impl Plan {
 
     /// Executes the plan inside `txn`, and returns the command's reply.
     pub(crate) fn run(self, txn: &mut CheckedTxn<'_>, caller: &mut Caller<'_>) -> Reply {
-        // A checkpoint, so that the work of the previous command counts against the budget.
-        if let Err(error) = budget::check() {
+        // A checkpoint, so that the work of the previous command counts against the quota.
+        if let Err(error) = quota::check() {
             return error.into();
         }
         let reply = match self {
@@ -203,15 +203,15 @@ impl Plan {
                 let mut outcomes = Vec::with_capacity(list.len());
                 for operation in list {
                     match outcome(operation) {
-                        Err(error) if error.aborts() || budget::failure().is_some() => {
+                        Err(error) if error.aborts() || quota::failure().is_some() => {
                             return error.into();
                         }
                         outcome => outcomes.push(Completed { outcome, ttl_clock }),
                     }
                 }
-                // `answer` has no budget checkpoints, so its work is counted in advance.
+                // `answer` has no quota checkpoints, so its work is counted in advance.
                 let steps = outcomes.iter().map(Completed::items).sum();
-                budget::step(steps)
+                quota::step(steps)
                     .map_err(Reply::from)
                     .and_then(|()| answer(&mut outcomes.into_iter()))
             }

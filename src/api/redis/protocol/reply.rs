@@ -7,7 +7,7 @@ use std::{collections::VecDeque, iter::repeat_n};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::{admission::budget, threshold};
+use crate::{admission::quota, threshold};
 
 /// The most bytes of values in the reply to one command.
 pub(crate) const MAX_REPLY_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 64 * 1024;
@@ -151,13 +151,13 @@ impl Reply {
         }
     }
 
-    /// Returns the reply if the request's budget has the memory to encode it, and otherwise the
+    /// Returns the reply if the request's quota has the memory to encode it, and otherwise the
     /// error. The elements of a reply may share memory, but the encoding copies each of them.
-    pub(crate) fn within_budget(self) -> Result<Self, Self> {
+    pub(crate) fn within_quota(self) -> Result<Self, Self> {
         let bytes = self.encoded_bytes();
-        budget::check_reply(|| bytes)?;
+        quota::check_reply(|| bytes)?;
         // A single value is sent as it is.
-        budget::reserve(if matches!(self, Self::Bulk(_)) { 0 } else { bytes })?;
+        quota::reserve(if matches!(self, Self::Bulk(_)) { 0 } else { bytes })?;
         Ok(self)
     }
 

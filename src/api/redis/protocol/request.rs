@@ -497,7 +497,7 @@ mod tests {
 
     #[test]
     fn what_is_no_request_gets_the_words_of_redis() {
-        let long = [b'*', b'1'].repeat(MAX_LINE_BYTES);
+        let long = b"*1".repeat(MAX_LINE_BYTES);
         for (input, is_stranger, expected) in [
             (&b"*1000000000\r\n"[..], false, "invalid multibulk length"),
             (b"*x\r\n", false, "invalid multibulk length"),

@@ -13,6 +13,8 @@
 //! could run for long without an interruption; `pattern` matches patterns for it. `json`,
 //! `msgpack`, `bits` and `layouts` are the libraries `cjson`, `cmsgpack`, `bit` and `struct`.
 //! `random` replaces `math.random`. `reply` translates between replies and Lua values.
+//!
+//! Proxy tables would protect the globals without cleaning, but would change what `pairs` sees.
 
 mod bits;
 #[cfg(any(test, fuzzing))]
@@ -44,13 +46,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::{
     limits::{
         MAX_MEMORY, MAX_TIME, OVER, PRELUDE_NAME, TIME_PER_KEY, at_call, broken, exceeded_limit,
-        failed, late, text_of, within_budget,
+        failed, late, text_of, within_quota,
     },
     pattern::{Capture, Length, Match},
     state::{STEP, State},
 };
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::{
         node::{
             REDIS_VERSION,
@@ -75,7 +77,7 @@ const PRELUDE: &str = include_str!("lua/prelude.lua");
 const MAX_KEPT_MEMORY: usize = 2 * 1024 * 1024;
 /// A longer text counts as impure, because its bytecode would be copied to find out.
 const MAX_PURE_BYTES: usize = 256 * 1024;
-/// Compiling or hashing this many bytes counts as one step of the request's budget. So does copying
+/// Compiling or hashing this many bytes counts as one step of the request's quota. So does copying
 /// this many arguments.
 const STEP_BYTES: usize = 16;
 
@@ -101,7 +103,7 @@ fn compile_script(lua: &Lua, text: &[u8]) -> Result<Function, Reply> {
 /// Compiles Lua source. The garbage collector is stopped meanwhile, because it may free what the
 /// parser of Lua 5.1 still uses (CVE-2025-49844).
 fn compile(lua: &Lua, text: &[u8], name: &str) -> mlua::Result<Function> {
-    within_budget(text.len() / STEP_BYTES).map_err(Error::runtime)?;
+    within_quota(text.len() / STEP_BYTES).map_err(Error::runtime)?;
     lua.gc_stop();
     let function = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
     lua.gc_restart();
@@ -124,9 +126,9 @@ pub(crate) fn run(
     let role = caller.role();
     let sandbox = role.as_deref().and_then(pool::take);
     let sandbox = sandbox.map_or_else(Sandbox::new, Ok).map_err(broken)?;
-    budget::limit_script(Some(MAX_TIME));
+    quota::limit_script(Some(MAX_TIME));
     let done = txn.attempt(|txn| sandbox.execute(script, find_command, txn, caller));
-    budget::limit_script(None);
+    quota::limit_script(None);
     if let Some((role, sandbox)) = role.zip(sandbox.cleaned()) {
         pool::keep(role, sandbox);
     }
@@ -201,7 +203,7 @@ impl Sandbox {
                     return Err(Error::runtime("the script may not do this"));
                 }
                 let new_keys = txn.used_keys().saturating_sub(used_keys);
-                budget::earn(TIME_PER_KEY * new_keys as u32);
+                quota::earn(TIME_PER_KEY * new_keys as u32);
                 let bytes = reply.encoded_bytes();
                 if bytes > MAX_VALUE_BYTES {
                     state.make_room_for(lua, reply.longest_text())?;
@@ -261,7 +263,7 @@ impl Sandbox {
         let (lua, Script { keys, arguments, .. }) = (&self.lua, script);
         let mut values = vec![Value::Function(function)];
         let bytes: usize = keys.iter().chain(arguments).map(Bytes::len).sum();
-        within_budget(keys.len() + arguments.len()).map_err(Error::runtime)?;
+        within_quota(keys.len() + arguments.len()).map_err(Error::runtime)?;
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
         self.state.make_room_for(lua, longest.max(bytes / 2))?;
         self.state.prepare_for_strings(lua, bytes)?;
@@ -350,7 +352,7 @@ fn copied(
                         format!("the arguments of a command have more than {most} MiB; split it");
                     return Ok(Err(txn.abort(crate::error::Error::Invalid(why)).into()));
                 }
-                budget::copy(&text).map_err(|_| Error::runtime(OVER))?
+                quota::copy(&text).map_err(|_| Error::runtime(OVER))?
             }
             _ => {
                 let why = "ERR Lua redis lib command arguments must be strings or integers";
@@ -358,7 +360,7 @@ fn copied(
             }
         });
     }
-    within_budget(count / STEP_BYTES).map_err(Error::runtime)?;
+    within_quota(count / STEP_BYTES).map_err(Error::runtime)?;
     Ok(Ok(all))
 }
 
@@ -382,7 +384,7 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     let shared = state.clone();
     // The prelude announces each large string that it builds.
     let large = move |lua: &Lua, bytes: f64| {
-        within_budget(bytes as usize / budget::STEP_BYTES).map_err(Error::runtime)?;
+        within_quota(bytes as usize / quota::STEP_BYTES).map_err(Error::runtime)?;
         shared.prepare_for_strings(lua, bytes as usize)
     };
     add("large", lua.create_function(large))?;
@@ -395,7 +397,7 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     add("text_of", lua.create_function(text))?;
     let digest = |_: &Lua, text: LuaString| {
         let text = text.as_bytes();
-        within_budget(text.len() / STEP_BYTES).map_err(Error::runtime).map(|()| sha1(&text))
+        within_quota(text.len() / STEP_BYTES).map_err(Error::runtime).map(|()| sha1(&text))
     };
     add("sha1", lua.create_function(digest))?;
     let load = |lua: &Lua, (text, name): (LuaString, LuaString)| {

@@ -35,6 +35,32 @@ pub(crate) fn libraries_in(value: &[u8]) -> Vec<(String, Option<String>, Bytes)>
     all.map(|library| (library.name.clone(), library.owner.clone(), library.code.clone())).collect()
 }
 
+/// Adds the libraries of the value `saved` to the value `present`. A library of the same name
+/// stays, unless `replace` is set. Also returns the names of the libraries that are left out
+/// because another one has a function of theirs.
+pub(crate) fn merge_libraries(
+    present: &Bytes,
+    saved: &Bytes,
+    replace: bool,
+) -> (Bytes, Vec<String>) {
+    let (mut all, mut clashes) = (library::decode(present), Vec::new());
+    for new in library::decode(saved) {
+        let namesake = all.iter().position(|one| one.name == new.name);
+        let mut functions =
+            all.iter().filter(|one| one.name != new.name).flat_map(|one| &one.functions);
+        let is_taken = functions.any(|taken| {
+            new.functions.iter().any(|own| own.name.eq_ignore_ascii_case(&taken.name))
+        });
+        match namesake {
+            Some(_) if !replace => {}
+            _ if is_taken => clashes.push(new.name.clone()),
+            Some(at) => all[at] = new,
+            None => all.push(new),
+        }
+    }
+    (library::encode(&all), clashes)
+}
+
 /// Copies a small value, which may be a slice of a far larger reply of another shard.
 fn detached(value: Bytes) -> Bytes {
     if value.len() < MAX_VALUE_BYTES / 16 { Bytes::copy_from_slice(&value) } else { value }

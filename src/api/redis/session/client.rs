@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{logged::RemoteCaller, queue::Transactions};
 use crate::{
-    admission::{Connection, Kept, WorkBudget},
+    admission::{Connection, Kept, WorkQuota},
     api::redis::{
         node::{
             Node,
@@ -79,9 +79,9 @@ pub(crate) struct Client {
     pub(crate) reads_locally: bool,
     /// Whether its present command shares the read index of the command before it.
     pub(crate) read_index: ReadIndex,
-    /// The budget of a finished `Run::Node` command, kept because it holds the memory permit for
+    /// The quota of a finished `Run::Node` command, kept because it holds the memory permit for
     /// the reply.
-    pub(crate) work_of_reply: Option<Box<WorkBudget>>,
+    pub(crate) work_of_reply: Option<Box<WorkQuota>>,
     /// The revision of its last write.
     written: u64,
     /// Whether it has written anything since [`Self::run_steps`] began.

@@ -9,7 +9,7 @@ use super::{
     logged::ReplyForm,
 };
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     api::redis::{
         node::Node,
         protocol::reply::{Reply, Version},
@@ -29,7 +29,7 @@ impl Client {
         owner: Owner,
         wanted: Wanted,
         writes: bool,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Option<RedisAnswer>> {
         self.forward_piece(owner, None, wanted, writes, work).await
     }
@@ -41,7 +41,7 @@ impl Client {
         piece: Option<PartitionSet>,
         wanted: Wanted,
         writes: bool,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Option<RedisAnswer>> {
         let Node { frontend, access, tracking, channels, .. } = &*self.node;
         let only_reads = match wanted {
@@ -64,9 +64,8 @@ impl Client {
         let Some(answer) = answer.await? else { return Ok(None) };
         let answer = form.complete(answer, self.version)?;
         self.committed(answer.revision, &answer.script_calls, &answer.written);
-        let message =
-            |pair: &[Bytes]| Published { channel: pair[0].clone(), message: pair[1].clone() };
-        self.publish_all(answer.messages.chunks_exact(2).map(message).collect()).await;
+        let message = |[channel, text]: &[Bytes; 2]| Published::copied(channel, text);
+        self.publish_all(answer.messages.as_chunks().0.iter().map(message).collect()).await;
         Ok(Some(answer))
     }
 }

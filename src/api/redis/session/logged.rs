@@ -67,12 +67,13 @@ impl ReplyForm {
     }
 }
 
-/// The node for which a proxy session runs a numbered command.
+/// The node for which a proxy session runs a command.
 pub(crate) struct RemoteCaller {
-    /// The number by which the caller finds the outcome after a lost answer.
-    pub(crate) number: WriteNumber,
+    /// The number by which the caller finds the outcome after a lost answer, if the command may
+    /// write.
+    number: Option<WriteNumber>,
     form: ReplyForm,
-    /// What the command has published. A command without writes may run again, so only the caller
+    /// The command's plain messages. A command without writes may run again, so only the caller
     /// can publish these at most once.
     pub(crate) messages: Mutex<Vec<Published>>,
 }
@@ -82,8 +83,15 @@ pub(crate) fn flatten_messages(messages: Vec<Published>) -> Vec<Bytes> {
     messages.into_iter().flat_map(|Published { channel, message }| [channel, message]).collect()
 }
 
+impl super::client::Client {
+    /// The number that the caller of a proxy session has given to its command.
+    pub(crate) fn caller_number(&self) -> Option<WriteNumber> {
+        self.remote_caller.as_ref()?.number
+    }
+}
+
 impl RemoteCaller {
-    pub(crate) fn new(number: WriteNumber, wanted: &Wanted) -> Self {
+    pub(crate) fn new(number: Option<WriteNumber>, wanted: &Wanted) -> Self {
         Self { number, form: ReplyForm::of(wanted), messages: Mutex::default() }
     }
 

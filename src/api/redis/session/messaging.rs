@@ -1,50 +1,123 @@
 //! A client as a publisher and as a subscriber.
 
-use std::sync::atomic::Ordering::Relaxed;
-
-use super::client::Client;
-use crate::{
-    api::redis::{
-        node::{
-            messages::{
-                channels::{BurstPauses, Subscriber},
-                inbox::Inbox,
-            },
-            topology::Port,
-        },
-        protocol::reply::{Reply, Version},
-    },
-    service::Published,
-    state::Right,
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
-impl Client {
-    /// Sends a message to the subscribers on all nodes.
-    pub(crate) async fn publish(&self, published: &Published) -> Result<Reply, Reply> {
-        self.check_channel(&published.channel, Right::Write)?;
-        let here = self.broadcast(published, &mut BurstPauses::default()).await;
-        Ok((here + self.node.channels.all_subscriptions.receivers(&published.channel)).into())
-    }
+use tokio::time::timeout;
 
-    /// Sends the messages of a transaction that has taken effect.
+use super::{
+    client::{Client, ReadIndex},
+    remote_replies::LoggedMessages,
+};
+use crate::{
+    admission::WorkQuota,
+    api::redis::{
+        node::{
+            messages::{channels::Subscriber, inbox::Inbox},
+            topology::Port,
+        },
+        protocol::reply::Version,
+    },
+    service::{CheckedTxn, Published},
+    state::Messages,
+    threshold,
+};
+
+threshold! {
+    /// The most bytes of messages that a solo transaction takes into the log.
+    const MAX_LOGGED_BYTES = 64 * 1024, at least 64;
+}
+
+/// How long deferred messages may delay the answer of a proxy session.
+const PROXY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The messages of a solo transaction, by the way on which they reach their subscribers.
+pub(super) enum Outgoing {
+    /// As those of PUBLISH.
+    Plain(Vec<Published>),
+    /// In the log entry.
+    Logged(LoggedMessages),
+    /// After the commit, in the place that the leader keeps for them.
+    Deferred(Vec<Published>),
+}
+
+impl Outgoing {
+    pub(super) fn plain(&self) -> &[Published] {
+        if let Self::Plain(messages) = self { messages } else { &[] }
+    }
+}
+
+impl Client {
+    /// Sends plain messages to the subscribers on all nodes. A proxy session leaves that to the
+    /// client's node: it may run a command without writes twice.
     pub(crate) async fn publish_all(&self, messages: Vec<Published>) {
         if let Some(caller) = &self.remote_caller {
             return caller.messages.lock().extend(messages);
         }
-        let mut pauses = BurstPauses::default();
-        for published in messages {
-            if self.check_channel(&published.channel, Right::Write).is_ok() {
-                // Boxed, because few transactions publish.
-                Box::pin(self.broadcast(&published, &mut pauses)).await;
+        if !messages.is_empty() {
+            let is_heard_here =
+                self.node.channels.has_subscribers(messages.iter().map(|one| &one.channel));
+            self.node.cluster.publish(messages, is_heard_here).await;
+        }
+    }
+
+    /// Lets the commit of a solo transaction publish its messages, if it needs their order.
+    pub(super) fn commit_messages(
+        &self,
+        messages: Vec<Published>,
+        txn: &mut CheckedTxn<'_>,
+    ) -> Outgoing {
+        // A read-only MULTI publishes nothing that it has read, and must work without the log.
+        let needs_order = !messages.is_empty()
+            && txn.uses_keys()
+            && (self.read_index == ReadIndex::Own || txn.written().next().is_some());
+        let Some(source) = needs_order.then(|| self.node.cluster.log_source()).flatten() else {
+            return Outgoing::Plain(messages);
+        };
+        if MAX_LOGGED_BYTES.reached_if(Published::bytes_of(&messages) > MAX_LOGGED_BYTES.get()) {
+            txn.publish(Messages::Deferred);
+            return Outgoing::Deferred(messages);
+        }
+        let logged = LoggedMessages::of(source, &messages);
+        txn.publish(Messages::Logged(messages));
+        Outgoing::Logged(logged)
+    }
+
+    /// Finishes the messages of a transaction that has taken effect at this revision.
+    /// `work` counts their memory.
+    pub(super) async fn send_messages(
+        &self,
+        messages: Outgoing,
+        revision: u64,
+        work: &mut WorkQuota,
+    ) {
+        match messages {
+            Outgoing::Plain(messages) => self.publish_all(messages).await,
+            Outgoing::Logged(logged) => self.await_messages(&logged, revision).await,
+            Outgoing::Deferred(all) => {
+                // The commit has decided their order. So they go on if the connection is cut off,
+                // and the caller of a proxy session need not wait for them beyond its deadline.
+                let is_proxy = self.remote_caller.is_some();
+                let memory = is_proxy.then(|| work.take_permit());
+                let cluster = Arc::clone(&self.node.cluster);
+                let sending = tokio::spawn(async move {
+                    cluster.publish_deferred(revision, all).await;
+                    drop(memory);
+                });
+                drop(timeout(if is_proxy { PROXY_PAUSE } else { Duration::MAX }, sending).await);
             }
         }
     }
 
-    /// Returns how many subscribers on this node get the message.
-    async fn broadcast(&self, published: &Published, pauses: &mut BurstPauses) -> usize {
-        let here = self.node.channels.deliver_paced(published, pauses).await;
-        self.node.cluster.publish(published).await;
-        here
+    /// Waits until the subscribers on this node have the messages of a commit. As in Redis, they
+    /// then get them before the reply to any later command.
+    pub(crate) async fn await_messages(&self, logged: &LoggedMessages, revision: u64) {
+        if self.remote_caller.is_none() {
+            let is_heard_here = self.node.channels.has_subscribers(&logged.channels);
+            self.node.cluster.committed_messages(logged.source, revision, is_heard_here).await;
+        }
     }
 
     /// Whether the client waits for messages, and has a protocol where they look like replies.

@@ -15,6 +15,8 @@ pub(crate) const REPLY: &[u8] = b"r";
 const SCRIPT_CALL: &[u8] = b"l";
 const CHANNEL: &[u8] = b"p";
 const MESSAGE: &[u8] = b"m";
+const LOG_SOURCE: &[u8] = b"o";
+const LOGGED_CHANNEL: &[u8] = b"c";
 const WRITTEN: &[u8] = b"w";
 const WAS_EXPENSIVE: &[u8] = b"x";
 const NEEDS_TEXT: &[u8] = b"s";
@@ -31,6 +33,22 @@ pub(crate) fn unpack(message: &Bytes) -> impl Iterator<Item = (&[u8], Bytes)> {
     Fields::new(message).map(|field| (field.name, message.slice_ref(field.value)))
 }
 
+/// What the client's node knows of the Pub/Sub messages that a commit publishes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LoggedMessages {
+    /// The [log](crate::service::Messaging::log_source) that has them.
+    pub(crate) source: u64,
+    pub(crate) channels: Vec<Bytes>,
+}
+
+impl LoggedMessages {
+    pub(crate) fn of(source: u64, messages: &[Published]) -> Self {
+        let mut channels: Vec<_> = messages.iter().map(|one| one.channel.clone()).collect();
+        channels.dedup();
+        Self { source, channels }
+    }
+}
+
 /// The replies to the first commands of a message. The others have not run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RemoteReplies {
@@ -38,8 +56,10 @@ pub(crate) struct RemoteReplies {
     pub(crate) replies: Vec<Bytes>,
     /// The indexes of the commands that have taken long.
     pub(crate) expensive: Vec<u8>,
-    /// What the commands have published.
+    /// The messages that the client's node must publish.
     pub(crate) messages: Vec<Published>,
+    /// Those that the commit publishes instead.
+    pub(crate) logged: LoggedMessages,
     /// The keys that were written, if they are wanted.
     pub(crate) written: Vec<Bytes>,
     /// The commands that scripts have called, as MONITOR shows them, if they are wanted.
@@ -55,7 +75,10 @@ impl RemoteReplies {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let Self { replies, expensive, messages, written, script_calls, needs_text } = self;
+        let Self { replies, expensive, messages, logged, written, script_calls, needs_text } = self;
+        let source = logged.source.to_le_bytes();
+        let source = (!logged.channels.is_empty()).then_some((LOG_SOURCE, &source[..]));
+        let logged = logged.channels.iter().map(|name| (LOGGED_CHANNEL, &name[..])).chain(source);
         let expensive = (!expensive.is_empty()).then_some((WAS_EXPENSIVE, &expensive[..]));
         let replies = replies.iter().map(|reply| (REPLY, &reply[..]));
         let messages = messages.iter().flat_map(|Published { channel, message }| {
@@ -65,7 +88,7 @@ impl RemoteReplies {
         let written = written.chain(script_calls.iter().map(|call| (SCRIPT_CALL, &call[..])));
         let needs_text = needs_text.then_some((NEEDS_TEXT, &b""[..]));
         Fields::pack_exactly::<'_>(
-            replies.chain(messages).chain(written).chain(needs_text).chain(expensive),
+            replies.chain(messages).chain(logged).chain(written).chain(needs_text).chain(expensive),
         )
     }
 
@@ -78,6 +101,10 @@ impl RemoteReplies {
                 MESSAGE => {
                     found.messages.push(Published { channel: published.clone(), message: value });
                 }
+                LOG_SOURCE => {
+                    found.logged.source = value[..].try_into().map_or(0, u64::from_le_bytes)
+                }
+                LOGGED_CHANNEL => found.logged.channels.push(value),
                 WRITTEN => found.written.push(value),
                 SCRIPT_CALL => found.script_calls.push(value),
                 WAS_EXPENSIVE => found.expensive = value.into(),

@@ -1,7 +1,7 @@
 //! Runs a read-modify-write command as a solo transaction: on its own snapshot, outside any batch.
 //!
 //! That happens on the client's node, or in a proxy session on the shard that owns the keys. This
-//! file also has the reads of WATCH, and the helpers that run other work within a request's budget.
+//! file also has the reads of WATCH, and the helpers that run other work within a request's quota.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use super::{
     caller::{Caller, ReadModifyWrite, ScriptCalls},
     client::{Client, ReadIndex},
-    logged::RemoteCaller,
+    messaging::Outgoing,
     monitoring::show_script_calls,
     remote_replies::RemoteReplies,
 };
 use crate::{
-    admission::{Presence, WorkBudget, run_with_restarts},
+    admission::{Presence, WorkQuota, run_with_restarts},
     api::redis::{
         node::{
             costs::{CHEAP, CostClass},
@@ -41,7 +41,7 @@ impl Client {
         transaction: &ReadModifyWrite,
         reach: &Reach,
         class: CostClass,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Reply> {
         // The transaction may read anything, so EXEC must compare the versions of the watched keys.
         self.transactions.fields.need_versions(&self.transactions.watched);
@@ -54,11 +54,12 @@ impl Client {
             caller.date_ahead_ms = node.frontend.date_ahead_ms();
             caller.script_calls = is_monitored.then(ScriptCalls::default);
             // A command that fails midway changes nothing.
-            let reply = txn.attempt(|txn| transaction(txn, &mut caller)?.within_budget());
+            let reply = txn.attempt(|txn| transaction(txn, &mut caller)?.within_quota());
             *script_calls.lock() = caller.script_calls;
             node.costs.note(class, started.elapsed() > CHEAP);
             let written = self.wants_written_keys().then(|| txn.written().cloned().collect());
-            Ok::<_, Reply>((reply?, caller.messages, written.unwrap_or_default()))
+            let (reply, messages) = (reply?, self.commit_messages(caller.messages, txn));
+            Ok::<_, Reply>((reply, messages, written.unwrap_or_default()))
         };
         work.set_class(class.hash, node.costs.is_expensive(class));
         let (keyspace, ctx) = (&self.keyspace, self.ctx());
@@ -79,16 +80,21 @@ impl Client {
         };
         // A proxy session logs its reply with the writes, in case this node fails before it
         // replies.
-        let answer = |done: &Result<(Reply, Vec<_>, Vec<Bytes>), Reply>| {
+        let answer = |done: &Result<(Reply, Outgoing, Vec<Bytes>), Reply>| {
             let calls = script_calls.lock().as_ref().map(|calls: &ScriptCalls| calls.shown.clone());
             let logged = self.remote_caller.as_ref().zip(done.as_ref().ok());
             let logged = logged.and_then(|(caller, (reply, messages, written))| {
-                caller.logged(reply, messages, written, self.version, calls.unwrap_or_default())
+                caller.logged(
+                    reply,
+                    messages.plain(),
+                    written,
+                    self.version,
+                    calls.unwrap_or_default(),
+                )
             });
             logged.unwrap_or_else(RemoteReplies::left_out)
         };
-        let forwarded = |one: &RemoteCaller| ForwardedTxn { caller: one.number, answer: &answer };
-        let forwarded = self.remote_caller.as_deref().map(forwarded);
+        let forwarded = self.caller_number().map(|caller| ForwardedTxn { caller, answer: &answer });
         let (revision, done) = match read {
             Some(done) => (0, done),
             None => {
@@ -106,10 +112,9 @@ impl Client {
         }
         let script_calls = script_calls.into_inner();
         let (reply, messages, written): (_, _, Vec<Bytes>) =
-            done.unwrap_or_else(|error| (error, Vec::new(), Vec::new()));
+            done.unwrap_or_else(|error| (error, Outgoing::Plain(Vec::new()), Vec::new()));
         self.committed(revision, &script_calls.unwrap_or_default().shown, &written);
-        // `work` still counts the memory of the messages.
-        self.publish_all(messages).await;
+        self.send_messages(messages, revision, work).await;
         Ok(reply)
     }
 
@@ -149,22 +154,22 @@ impl Client {
         Ok(reply.await?.unwrap_or_else(|error| error))
     }
 
-    /// Runs code that needs no keys within a request's budget. Restarts it as a long request if
+    /// Runs code that needs no keys within a request's quota. Restarts it as a long request if
     /// necessary.
     pub(crate) async fn compute<T>(&self, run: impl Fn() -> T) -> Result<T> {
         let mut work = self.work();
         run_with_restarts!(work, work.run(&run), self.wait_for_turn(&mut work, None).await)
     }
 
-    /// A new budget for one command.
-    pub(crate) fn work(&self) -> WorkBudget {
-        WorkBudget::new(&self.node.admission.work)
+    /// A new quota for one command.
+    pub(crate) fn work(&self) -> WorkQuota {
+        WorkQuota::new(&self.node.admission.work)
     }
 
     /// Waits until `work` may restart as a long request.
     pub(crate) async fn wait_for_turn(
         &self,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
         presence: Option<Presence>,
     ) -> Result<()> {
         work.wait(presence, Some(&self.connection), self.ctx()).await

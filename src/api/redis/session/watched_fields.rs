@@ -18,9 +18,11 @@ use crate::{
     },
 };
 
-/// The most fields that are recorded for one client, and their most bytes. Beyond that, EXEC
-/// compares the versions of the further hashes.
-const MOST: (usize, usize) = (1000, MAX_VALUE_BYTES);
+/// The most fields that are recorded for one client. Beyond that, EXEC compares the versions of the
+/// further hashes.
+const MAX_FIELDS: usize = 1000;
+/// The most bytes of the recorded fields, with the same effect as [`MAX_FIELDS`].
+const MAX_RECORDED_BYTES: usize = MAX_VALUE_BYTES;
 
 /// What a key or a field takes besides its bytes.
 const FIELD_BYTES: usize = 128;
@@ -103,7 +105,7 @@ impl WatchedFields {
             return;
         };
         *size = (size.0 + fields.len(), size.1 + bytes_of_fields(&fields));
-        if size.0 > MOST.0 || size.1 > MOST.1 {
+        if size.0 > MAX_FIELDS || size.1 > MAX_RECORDED_BYTES {
             *known = None;
         } else {
             all.extend(fields);
@@ -162,6 +164,6 @@ mod tests {
     fn all_keys_of_a_client_share_one_limit() {
         assert_eq!(compared(1, 100), [true; 3]);
         assert_eq!(compared(1, 10), [false; 3], "the transaction would be too large");
-        assert_eq!(compared(MOST.1 / 2, usize::MAX), [true, false, false]);
+        assert_eq!(compared(MAX_RECORDED_BYTES / 2, usize::MAX), [true, false, false]);
     }
 }

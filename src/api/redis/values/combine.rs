@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::protocol::{errors::WRONG_TYPE, reply::Reply},
     service::CheckedTxn,
     state::{Score, ValueType, validate_key},
@@ -66,7 +66,7 @@ pub(crate) fn combined<'a>(
                     all.insert(member, merge(before, (place, score)));
                 }
             }
-            budget::reserve(all.len() * size_of::<(&[u8], Score)>())?;
+            quota::reserve(all.len() * size_of::<(&[u8], Score)>())?;
             found.extend(all);
         }
         Combination::Intersection => {
@@ -75,7 +75,7 @@ pub(crate) fn combined<'a>(
             for (member, _) in elements(smallest) {
                 let mut merged = None;
                 for (place, set) in sets.iter().enumerate() {
-                    budget::step(1)?;
+                    quota::step(1)?;
                     let score = set.as_ref().and_then(|set| set.score(member));
                     merged = score.map(|score| merge(merged, (place, score)));
                     if merged.is_none() {
@@ -83,7 +83,7 @@ pub(crate) fn combined<'a>(
                     }
                 }
                 if let Some(merged) = merged {
-                    budget::push(&mut found, (member, merged))?;
+                    quota::push(&mut found, (member, merged))?;
                 }
             }
         }
@@ -92,14 +92,14 @@ pub(crate) fn combined<'a>(
             for (member, score) in elements(first) {
                 let mut is_alone = true;
                 for other in others.iter().flatten() {
-                    budget::step(1)?;
+                    quota::step(1)?;
                     is_alone &= other.score(member).is_none();
                     if !is_alone {
                         break;
                     }
                 }
                 if is_alone {
-                    budget::push(&mut found, (member, merge(None, (0, score))))?;
+                    quota::push(&mut found, (member, merge(None, (0, score))))?;
                 }
             }
         }
@@ -113,10 +113,10 @@ pub(crate) fn share(
     has_scores: bool,
 ) -> Result<Vec<(Bytes, Score)>, Reply> {
     let bytes = members.iter().map(|(member, _)| member.len()).sum();
-    budget::reserve(bytes + members.len() * size_of::<(Bytes, Score)>())?;
+    quota::reserve(bytes + members.len() * size_of::<(Bytes, Score)>())?;
     // Without scores, the objects of the reply take the place of the copies.
     if has_scores {
-        budget::expect_reply_of(ValueType::SortedSet, members.len(), bytes)?;
+        quota::expect_reply_of(ValueType::SortedSet, members.len(), bytes)?;
     }
     let mut buffer = BytesMut::with_capacity(bytes);
     members.iter().for_each(|(member, _)| buffer.extend_from_slice(member));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::scores;
 use crate::{
-    admission::budget,
+    admission::quota,
     api::redis::protocol::{arguments::integer, errors::SYNTAX, reply::Reply},
     service::CheckedTxn,
     state::{
@@ -131,9 +131,9 @@ pub(crate) fn store<'a>(
 ) -> Result<Reply, Reply> {
     let count = elements.len();
     // The elements may share their memory, and the packed value does not.
-    budget::step(count)?;
+    quota::step(count)?;
     let bytes = elements.clone().map(|(one, _)| Elements::packed_bytes(value_type, one)).sum();
-    budget::reserve(bytes)?;
+    quota::reserve(bytes)?;
     let key = key.clone();
     txn.write(if count == 0 {
         Operation::Delete { key, if_version: None, return_previous: false }

@@ -160,8 +160,8 @@ impl Shape {
             ((middle.latitude - up).max(LATITUDES.low), (middle.latitude + up).min(LATITUDES.high));
         // A degree of longitude is shortest at the edge that is nearer to a pole.
         let narrow = latitudes.0.abs().max(latitudes.1.abs()).to_radians().cos();
-        let part_of_turn = (width / 2.0 / (2.0 * EARTH * narrow)).min(1.0);
-        let aside = (2.0 * part_of_turn.asin()).to_degrees();
+        let half_angle_sine = (width / 2.0 / (2.0 * EARTH * narrow)).min(1.0);
+        let aside = (2.0 * half_angle_sine.asin()).to_degrees();
         let around = aside >= 180.0;
         let (west, east) = (middle.longitude - aside, middle.longitude + aside);
         // A box that crosses the antimeridian is split in two.

@@ -8,7 +8,7 @@ use super::{
     stream_entries::{ENTRY_STEPS, entry_within, find, lower_bound},
 };
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::protocol::reply::{MAX_REPLY_BYTES, Reply},
     service::CheckedTxn,
     state::{EntryId, MAX_BATCH_BYTES, Pending},
@@ -123,9 +123,9 @@ impl GroupRead {
         let (mut replies, names) = (Vec::new(), self.group.len() + self.consumer.len());
         let mut last = None;
         for at in (first..stream.len()).take(self.most) {
-            budget::step(1)?;
+            quota::step(1)?;
             let Some(reply) = capacity.entry(&stream, at, names) else { break };
-            budget::push(&mut replies, reply)?;
+            quota::push(&mut replies, reply)?;
             let id = stream.at(at).map_or(EntryId::default(), EntryId::of);
             last = Some(id);
             if !self.confirms {
@@ -154,13 +154,13 @@ impl GroupRead {
             if replies.len() == self.most {
                 return Ok(false);
             }
-            budget::step(ENTRY_STEPS)?;
+            quota::step(ENTRY_STEPS)?;
             let Some(at) = find(&stream, one.id) else {
-                budget::push(&mut replies, deleted(one.id))?;
+                quota::push(&mut replies, deleted(one.id))?;
                 return Ok(true);
             };
             let Some(reply) = capacity.entry(&stream, at, names) else { return Ok(false) };
-            budget::push(&mut replies, reply)?;
+            quota::push(&mut replies, reply)?;
             let deliveries = one.deliveries.saturating_add(1);
             group.set_pending(Pending { delivered_ms: now_ms, deliveries, ..one });
             Ok(true)

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::{admission::budget, api::redis::protocol::reply::Reply, state::MAX_KEY_BYTES};
+use crate::{admission::quota, api::redis::protocol::reply::Reply, state::MAX_KEY_BYTES};
 
 /// The longest pattern: any key, with some special characters.
 const MAX_BYTES: usize = MAX_KEY_BYTES + 64;
@@ -76,7 +76,7 @@ impl Pattern {
         !matches!(&self.rest, Rest::Parts(parts) if parts.stars.len() > 1)
     }
 
-    /// Whether the pattern matches a whole text. False if the request's budget ends meanwhile.
+    /// Whether the pattern matches a whole text. False if the request's quota ends meanwhile.
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
         let Some(text) = text.strip_prefix(&self.prefix[..]) else { return false };
         match &self.rest {
@@ -156,7 +156,7 @@ impl Parts {
         places[0] = 1;
         let (last, end) = (self.count / 64, 1 << (self.count % 64));
         for (at, byte) in text.iter().enumerate() {
-            if at % 128 == 127 && budget::step(places.len()).is_err() {
+            if at % 128 == 127 && quota::step(places.len()).is_err() {
                 return false;
             }
             // A trailing star matches the rest of the text.

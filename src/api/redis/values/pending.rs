@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::protocol::reply::Reply,
     state::{EntryId, Fingerprint, Pending, StreamMetadata},
     threshold,
@@ -123,7 +123,7 @@ fn consumers_of(
 ) -> Result<Arc<Counts>, Reply> {
     static KNOWN: LazyLock<Mutex<CountCache>> = LazyLock::new(Mutex::default);
     let known = || KNOWN.lock();
-    budget::step(1)?;
+    quota::step(1)?;
     if let Some(counts) = known().parts.get(&fingerprint) {
         return Ok(Arc::clone(counts));
     }
@@ -142,8 +142,8 @@ fn count_part(stream: &Collection, part: Range<usize>) -> Result<Counts, Reply> 
     for one in stream.range(part) {
         *counts.entry(xxh3_64(StreamMetadata::consumer(one).unwrap_or_default())).or_default() += 1;
     }
-    // Iteration ends early once the budget is exhausted, and incomplete counts must not be cached.
-    budget::check()?;
+    // Iteration ends early once the quota is exhausted, and incomplete counts must not be cached.
+    quota::check()?;
     Ok(counts)
 }
 
@@ -153,7 +153,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        admission::WorkBudget,
+        admission::WorkQuota,
         state::{
             Command, Edit, Elements, End, Found, LogPosition, Machine, Operation, Query, Stamp,
             ValueType,
@@ -182,7 +182,7 @@ mod tests {
 
     /// The pending entries of `b`, how many each consumer has, and how many steps that took.
     fn ask(stream: &Elements) -> (Vec<u64>, Vec<u64>, usize) {
-        let (stream, mut work) = (Collection::from(stream.clone()), WorkBudget::unlimited());
+        let (stream, mut work) = (Collection::from(stream.clone()), WorkQuota::unlimited());
         let (mut own, places) = (Vec::new(), stream.pending_of(b"g", EntryId::MIN));
         let visit = |entry: Pending<'_>| {
             own.push(entry.id.ms);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use self::packed::{decompress, intset, listpack, ziplist};
 use crate::{
-    admission::budget::{self, STEP_BYTES},
+    admission::quota::{self, STEP_BYTES},
     api::redis::protocol::reply::Reply,
     state::{LARGEST_VALUE_BYTES, MAX_VALUE_BYTES, Score},
     time::UnixMillis,
@@ -77,11 +77,11 @@ const MAX_BYTES: usize = LARGEST_VALUE_BYTES + 64 * 1024;
 
 /// All libraries in the payload of FUNCTION RESTORE may take this much.
 const MAX_FUNCTIONS_BYTES: usize = 2 * MAX_VALUE_BYTES;
-/// Checksumming this many bytes counts as one step of the request's budget.
+/// Checksumming this many bytes counts as one step of the request's quota.
 pub(crate) const CHECKSUM_STEP_BYTES: usize = 32;
 
 /// A cursor in a payload, which also limits the memory of the decoded value. Its methods return
-/// `None` if the payload is damaged, or exceeds that limit or the request's budget.
+/// `None` if the payload is damaged, or exceeds that limit or the request's quota.
 struct Reader<'a> {
     rest: &'a [u8],
     /// The bytes that the decoded value may still take.
@@ -155,11 +155,11 @@ impl<'a> Reader<'a> {
         self.length()?.ok().filter(|count| *count <= self.rest.len())
     }
 
-    /// Counts memory before it is allocated, also in the request's budget.
+    /// Counts memory before it is allocated, also in the request's quota.
     fn spend(&mut self, bytes: usize) -> Option<()> {
         self.is_full |= bytes > self.room;
         self.room = self.room.checked_sub(bytes)?;
-        budget::reserve(bytes).and_then(|()| budget::step(1 + bytes / STEP_BYTES)).ok()
+        quota::reserve(bytes).and_then(|()| quota::step(1 + bytes / STEP_BYTES)).ok()
     }
 
     /// Copies an element, and counts its memory.
@@ -323,7 +323,7 @@ pub(crate) fn encode(value: &Value) -> Bytes {
 
 /// Reads the payload of RESTORE.
 pub(crate) fn decode(payload: &[u8]) -> Result<Value, Unreadable> {
-    budget::step(payload.len() / CHECKSUM_STEP_BYTES).map_err(|_| Unreadable::TooLarge)?;
+    quota::step(payload.len() / CHECKSUM_STEP_BYTES).map_err(|_| Unreadable::TooLarge)?;
     let mut reader = Reader::new(unseal(payload).ok_or(Unreadable::Foreign)?, MAX_BYTES);
     let value = value(&mut reader).filter(|value| reader.rest.is_empty() && !value.is_empty());
     let why = if reader.is_full { Unreadable::TooLarge } else { Unreadable::Damaged };

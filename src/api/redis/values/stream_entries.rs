@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::protocol::{
         errors::WRONG_TYPE,
         reply::{Reply, TOO_MANY_VALUES},
@@ -14,7 +14,7 @@ use crate::{
 
 pub(crate) const STREAM: ValueType = ValueType::Stream;
 
-/// The budget steps of an entry in a reply. It costs more than an element, because each field is
+/// The quota steps of an entry in a reply. It costs more than an element, because each field is
 /// copied.
 pub(crate) const ENTRY_STEPS: usize = 8;
 
@@ -84,10 +84,10 @@ pub(crate) fn last(stream: &Collection) -> EntryId {
     }
 }
 
-/// An entry as a reply. Counts against the request's budget, and returns null once that is
+/// An entry as a reply. Counts against the request's quota, and returns null once that is
 /// exhausted.
 pub(crate) fn entry(entry: &[u8]) -> Reply {
-    if budget::step(ENTRY_STEPS + entry.len() / 64).is_err() {
+    if quota::step(ENTRY_STEPS + entry.len() / 64).is_err() {
         return Reply::Null;
     }
     let copied = |text: &[u8]| Reply::Bulk(Bytes::copy_from_slice(text));
@@ -112,5 +112,5 @@ pub(crate) fn entries(
 ) -> Result<Reply, Reply> {
     let entry =
         |at| entry_within(stream, at, capacity).ok_or_else(|| Reply::error(TOO_MANY_VALUES));
-    budget::collect(indexes.map(entry)).map(Reply::Array)
+    quota::collect(indexes.map(entry)).map(Reply::Array)
 }

@@ -16,7 +16,7 @@ use super::{
     stream_entries::{STREAM, last},
 };
 use crate::{
-    admission::{Collection, budget},
+    admission::{Collection, quota},
     api::redis::protocol::reply::Reply,
     service::CheckedTxn,
     state::{Edit, EntryId, Operation, Removed, StreamMetadata, compare_marks},
@@ -45,7 +45,7 @@ impl MetadataChanges {
         stream: Collection,
     ) -> Result<(), Reply> {
         let order = |(one, _): &(Bytes, _), (other, _): &(Bytes, _)| compare_marks(one, other);
-        budget::sort_by(&mut self.0, |(mark, _)| mark.len(), order)?;
+        quota::sort_by(&mut self.0, |(mark, _)| mark.len(), order)?;
         // Splice from the end, so that lower indexes stay valid. Neighbouring changes share a
         // splice. A transaction has a limit of operations, so with many changes a splice also spans
         // up to `between` unchanged marks.
@@ -55,7 +55,7 @@ impl MetadataChanges {
         let (mut places, mut marks, mut after) = (0..0, Vec::new(), None);
         let mut splices = Vec::new();
         for (element, stays) in self.0.iter().rev() {
-            budget::step(1)?;
+            quota::step(1)?;
             let Some(mark) = StreamMetadata::of(element) else { continue };
             if after.is_some_and(|after| compare_marks(element, after).is_eq()) {
                 continue;

@@ -89,14 +89,20 @@ impl Changes {
         Ok(())
     }
 
-    /// Takes the keys that have changed.
+    /// Takes up to `most` of the keys that have changed, and more if too many would be left.
     ///
     /// # Errors
     /// If changes were lost, so that all keys must be compared.
-    pub(super) fn take(&self) -> Result<Vec<Bytes>, Trouble> {
+    pub(super) fn take(&self, most: usize) -> Result<Vec<Bytes>, Trouble> {
         self.state.with(|changed| match &changed.lost {
             Some(why) => Err(Trouble::Source(why.clone())),
-            None => Ok(mem::take(&mut changed.keys).into_iter().collect()),
+            None if changed.keys.len() <= most => {
+                Ok(mem::take(&mut changed.keys).into_iter().collect())
+            }
+            None => {
+                let count = most.max(changed.keys.len().saturating_sub(MAX_CHANGED_KEYS / 2));
+                Ok(changed.keys.extract_if(|_| true).take(count).collect())
+            }
         })
     }
 

@@ -15,8 +15,14 @@ use tokio::{
 };
 
 use super::{
-    Job, changes::Changes, is_full, notifications::Notifications, primaries::KEEP_ALIVE,
-    report::Report, source::Trouble, target::Target,
+    Job,
+    changes::Changes,
+    is_full,
+    notifications::Notifications,
+    primaries::KEEP_ALIVE,
+    report::Report,
+    source::{Link, Trouble},
+    target::Target,
 };
 use crate::cmd::{
     Failure, Printer,
@@ -27,6 +33,9 @@ use crate::cmd::{
 
 /// The pause before reconnecting to the source.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// By default, Redis keeps this many bytes for a subscriber before it closes the connection.
+const SUBSCRIBER_BYTES: usize = 32 * 1024 * 1024;
 
 const FOLLOWING: &str = "Following the source: stop its writers, then press Ctrl-C (or send \
                          SIGINT) for the last comparison";
@@ -93,6 +102,12 @@ pub(super) async fn follow(
         }
     };
     stage.notifications.restore(printer).await;
+    if result.is_err() {
+        printer.note(
+            "the source may delete keys before the next run; add --delete to remove their copies, \
+             and all other keys that only Larder has",
+        );
+    }
     result
 }
 
@@ -144,6 +159,20 @@ async fn run_with_retries(
     }
 }
 
+/// Notifications that this process does not read count against the source's `maxmemory`.
+async fn warn_if_nearly_full(link: &mut Link, printer: Printer) -> Result<(), Trouble> {
+    link.check_condition().await?;
+    if link.condition.free_bytes < SUBSCRIBER_BYTES && !link.source.guard.is_off {
+        printer.warn(&format!(
+            "the source {} has less than 32 MiB free, so it may evict keys or refuse writes if \
+             this process is suspended; raise its maxmemory, or lower its \
+             client-output-buffer-limit for pubsub",
+            link.source.address.server
+        ));
+    }
+    Ok(())
+}
+
 /// One attempt at a job: subscribes to changes, copies all keys, applies changes until Ctrl-C, and
 /// makes the last comparison.
 async fn run_attempt(
@@ -156,6 +185,7 @@ async fn run_attempt(
     let (mut primaries, mut changes) = (job.source.connect().await?, Changes::default());
     for link in &mut primaries.links {
         stage.notifications.enable(link, job.printer).await?;
+        warn_if_nearly_full(link, job.printer).await?;
         changes.subscribe(&link.source, job.prefix).await?;
     }
     let mut transfer = job.transfer(primaries, target, None);
@@ -178,7 +208,7 @@ async fn run_attempt(
             () = stage.end.notified() => {}
             () = changes.wait_for_any() => {
                 let _writer = stage.lock_writer(job, transfer.target).await;
-                changed += transfer.apply_changes(Some(&changes)).await? as u64;
+                changed += transfer.apply_changes(Some(&changes), usize::MAX).await? as u64;
                 transfer.finish().await?;
                 progress.set(changed, format!("{heading}changed in the source"));
             }
@@ -189,12 +219,15 @@ async fn run_attempt(
     drop(progress);
     let _writer = stage.lock_writer(job, transfer.target).await;
     // What was written before the writers stopped may still be on its way.
+    transfer.primaries.catch_up().await?;
     changes.caught_up().await;
-    transfer.apply_changes(Some(&changes)).await?;
+    transfer.apply_changes(Some(&changes), usize::MAX).await?;
     transfer.finish().await?;
     transfer.compare_all(Some(&changes)).await?;
+    transfer.primaries.catch_up().await?;
     changes.caught_up().await;
-    transfer.apply_changes(Some(&changes)).await?;
+    transfer.apply_changes(Some(&changes), usize::MAX).await?;
     transfer.finish().await?;
+    transfer.note_stale().await?;
     Ok(transfer.report)
 }

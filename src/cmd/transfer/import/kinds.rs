@@ -10,14 +10,8 @@ use bytes::Bytes;
 use super::{report::Unfit, source::Reply, streams, transfer::is_same_ttl};
 use crate::{
     client::{AnyValue, Element, ElementsType, Hash},
-    cmd::transfer::bulk_key::{ELEMENT_OVERHEAD_BYTES, memory_bytes},
-    state::{LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Score},
+    state::{LARGEST_ELEMENT_BYTES, Score},
 };
-
-/// The most bytes of a collection. Redis sends it in one reply, and this process keeps it in
-/// memory.
-pub(super) const MAX_ELEMENTS_BYTES: usize = 256 * 1024 * 1024;
-const MAX_ELEMENTS: usize = MAX_ELEMENTS_BYTES / ELEMENT_OVERHEAD_BYTES;
 
 /// A type of Redis.
 pub(super) struct Kind {
@@ -25,10 +19,10 @@ pub(super) struct Kind {
     pub(super) name: &'static str,
     /// The command that returns the whole value, with [`KEY`] in place of the key.
     pub(super) read: &'static [&'static str],
-    /// The command that counts the elements of a collection, and the most that an import takes.
-    pub(super) count: Option<(&'static str, usize)>,
-    /// The most bytes of a value.
-    pub(super) most_bytes: usize,
+    /// The command that counts the elements of a collection, or the bytes of a string.
+    pub(super) length: &'static str,
+    /// The type of the collection; `None` for a string.
+    pub(super) elements: Option<ElementsType>,
     /// Converts the reply of `read` to a value. The reply is flat: the elements of each array
     /// follow its `Reply::Array`.
     pub(super) pack: fn(Vec<Reply>) -> Result<AnyValue, Unfit>,
@@ -42,63 +36,56 @@ static KINDS: [Kind; 6] = [
     Kind {
         name: "string",
         read: &["GET", KEY],
-        count: None,
-        most_bytes: LARGEST_VALUE_BYTES,
+        length: "STRLEN",
+        elements: None,
         pack: |reply| Ok(AnyValue::String(texts(reply).next().unwrap_or_default())),
     },
     Kind {
         name: "hash",
         read: &["HGETALL", KEY],
-        count: Some(("HLEN", MAX_ELEMENTS)),
-        most_bytes: MAX_ELEMENTS_BYTES,
+        length: "HLEN",
+        elements: Some(ElementsType::Hash),
         pack: hash,
     },
     Kind {
         name: "set",
         read: &["SMEMBERS", KEY],
-        count: Some(("SCARD", MAX_ELEMENTS)),
-        most_bytes: MAX_ELEMENTS_BYTES,
-        pack: |reply| elements("set", ElementsType::Set, texts(reply).map(Element::new).collect()),
+        length: "SCARD",
+        elements: Some(ElementsType::Set),
+        pack: |reply| elements(ElementsType::Set, texts(reply).map(Element::new).collect()),
     },
     Kind {
         name: "zset",
         read: &["ZRANGE", KEY, "0", "-1", "WITHSCORES"],
-        count: Some(("ZCARD", MAX_ELEMENTS)),
-        most_bytes: MAX_ELEMENTS_BYTES,
+        length: "ZCARD",
+        elements: Some(ElementsType::SortedSet),
         pack: sorted_set,
     },
     Kind {
         name: "list",
         read: &["LRANGE", KEY, "0", "-1"],
-        count: Some(("LLEN", MAX_ELEMENTS)),
-        most_bytes: MAX_ELEMENTS_BYTES,
-        pack: |reply| {
-            elements("list", ElementsType::List, texts(reply).map(Element::new).collect())
-        },
+        length: "LLEN",
+        elements: Some(ElementsType::List),
+        pack: |reply| elements(ElementsType::List, texts(reply).map(Element::new).collect()),
     },
     Kind {
         name: "stream",
         // No other command returns the groups, too.
         read: &["XINFO", "STREAM", KEY, "FULL", "COUNT", "0"],
-        count: Some(("XLEN", MAX_ELEMENTS)),
-        most_bytes: MAX_ELEMENTS_BYTES,
-        pack: |reply| elements("stream", ElementsType::Stream, streams::elements(reply)?),
+        length: "XLEN",
+        elements: Some(ElementsType::Stream),
+        pack: |reply| elements(ElementsType::Stream, streams::elements(reply)?),
     },
 ];
 
 impl Kind {
-    /// A value whose `MEMORY USAGE` in the source exceeds this size cannot fit.
-    pub(super) fn suspicious_bytes(&self) -> usize {
-        (8 * self.most_bytes).min(2 * MAX_ELEMENTS_BYTES)
-    }
-
     /// The type with this name, if Larder has it.
     pub(super) fn named(name: &[u8]) -> Option<&'static Self> {
         KINDS.iter().find(|kind| kind.name.as_bytes() == name)
     }
 }
 
-fn texts(reply: Vec<Reply>) -> impl Iterator<Item = Bytes> {
+pub(super) fn texts(reply: Vec<Reply>) -> impl Iterator<Item = Bytes> {
     reply.into_iter().filter_map(|part| match part {
         Reply::Text(text) => Some(text),
         _ => None,
@@ -114,12 +101,7 @@ fn hash(reply: Vec<Reply>) -> Result<AnyValue, Unfit> {
         }
         hash.push((name, value));
     }
-    let bytes: usize = hash.iter().map(|(name, value)| name.len() + value.len()).sum();
-    if bytes > MAX_ELEMENTS_BYTES {
-        Err(Unfit::ManyParts("hash"))
-    } else {
-        Ok(AnyValue::Hash(hash))
-    }
+    Ok(AnyValue::Hash(hash))
 }
 
 fn sorted_set(reply: Vec<Reply>) -> Result<AnyValue, Unfit> {
@@ -130,19 +112,14 @@ fn sorted_set(reply: Vec<Reply>) -> Result<AnyValue, Unfit> {
         let Some(score) = score.and_then(Score::new) else { return Err(Unfit::Score) };
         members.push(Element::scored(member, score.value()));
     }
-    elements("zset", ElementsType::SortedSet, members)
+    elements(ElementsType::SortedSet, members)
 }
 
-fn elements(
-    name: &'static str,
-    kind: ElementsType,
-    elements: Vec<Element>,
-) -> Result<AnyValue, Unfit> {
+fn elements(kind: ElementsType, elements: Vec<Element>) -> Result<AnyValue, Unfit> {
     if elements.iter().any(|one| one.value.len() > LARGEST_ELEMENT_BYTES) {
         return Err(Unfit::Large);
     }
-    let value = AnyValue::Elements(kind, elements);
-    if memory_bytes(&value) > MAX_ELEMENTS_BYTES { Err(Unfit::ManyParts(name)) } else { Ok(value) }
+    Ok(AnyValue::Elements(kind, elements))
 }
 
 /// Whether two values are the same. The order of fields and of members has no meaning.
@@ -239,7 +216,6 @@ mod tests {
             texts.map(Reply::Text).collect()
         };
         assert!(hash(fields(20_000, 100)).is_ok());
-        assert_eq!(hash(fields(300, 1_000_000)), Err(Unfit::ManyParts("hash")));
         assert_eq!(hash(fields(1, LARGEST_ELEMENT_BYTES)), Err(Unfit::Large));
     }
 }

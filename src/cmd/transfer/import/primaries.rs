@@ -139,6 +139,24 @@ impl Primaries {
         Ok(counts.into_iter().sum())
     }
 
+    /// Waits until each server that is a replica has the writes of its primary.
+    pub(super) async fn catch_up(&mut self) -> Result<(), Trouble> {
+        for link in &mut self.links {
+            link.catch_up().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the condition of each server. Returns why one had stale data since the last call.
+    pub(super) async fn take_stale(&mut self) -> Result<Option<String>, Trouble> {
+        let mut stale = None;
+        for link in &mut self.links {
+            link.check_condition().await?;
+            stale = link.condition.stale.take().or(stale);
+        }
+        Ok(stale)
+    }
+
     /// Uses each connection from time to time, because a server may close an idle one.
     pub(super) async fn keep_alive(&mut self) -> Result<(), Trouble> {
         if self.pinged.elapsed() < KEEP_ALIVE {
@@ -191,7 +209,9 @@ impl Link {
         self.send(&[b"CLUSTER", b"NODES"]);
         let slots = match self.reply().await? {
             Reply::Text(nodes) => SlotMap::parse(&String::from_utf8_lossy(&nodes)),
-            Reply::Error(text) if text.starts_with("NOPERM") && self.has_cluster_mode().await? => {
+            Reply::Error(text)
+                if text.starts_with("NOPERM") && self.hello_has("cluster").await? =>
+            {
                 return Err(self.refused("CLUSTER NODES", &text));
             }
             _ => return Ok(None),
@@ -199,19 +219,19 @@ impl Link {
         slots.problem().map_or(Ok(Some(slots)), |problem| Err(self.cluster_trouble(&problem)))
     }
 
-    /// Whether HELLO, which needs no permission, has the mode `cluster`.
-    async fn has_cluster_mode(&mut self) -> Result<bool, Trouble> {
+    /// Whether HELLO, which needs no permission, has this word: a mode or a role.
+    pub(super) async fn hello_has(&mut self, word: &str) -> Result<bool, Trouble> {
         self.send(&[b"HELLO", b"2"]);
-        let (mut parts, mut is_cluster) = (1, false);
+        let (mut parts, mut has_word) = (1, false);
         while parts > 0 {
             parts -= 1;
             match self.reply().await? {
                 Reply::Array(count) => parts += count,
-                Reply::Text(text) => is_cluster |= text == "cluster",
+                Reply::Text(text) => has_word |= text == word,
                 _ => {}
             }
         }
-        Ok(is_cluster)
+        Ok(has_word)
     }
 
     fn cluster_trouble(&self, what: &str) -> Trouble {

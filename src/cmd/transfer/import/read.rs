@@ -1,9 +1,10 @@
-//! Reads keys from the source, in pipelined steps: `TYPE` and `MEMORY USAGE` of all keys, then the
+//! Reads keys from the source, in pipelined steps: the types of all keys, their sizes, then the
 //! values with their TTLs in chunks, and then the TTLs of hash fields.
 //!
 //! # Invariants
-//! - A value and the TTL of its key belong together, because one transaction reads both.
-//! - The source is never asked for a value that is far too large. It sends a few megabytes at once.
+//! - A value and the TTL of its key belong together, because the TTL is the same before and after
+//!   the value is read. A full server would refuse a transaction.
+//! - The values of a chunk fit into the source's free memory. A larger value is left to `large`.
 
 use std::{collections::VecDeque, mem, time::Duration};
 
@@ -18,18 +19,22 @@ use super::{
 use crate::{
     client::{AnyValue, Element, ElementsType},
     cmd::transfer::bulk_key::{longest, memory_bytes},
-    state::MAX_KEY_BYTES,
-    state::ValueLimit,
+    state::{LARGEST_VALUE_BYTES, MAX_KEY_BYTES, ValueLimit},
 };
 
 /// The `COUNT` of a `SCAN`. A step of this size takes the source a fraction of a millisecond.
 const PAGE: &str = "1000";
-/// The most bytes of values to ask for at once, by their estimates. A larger value is read alone.
-const CHUNK_BYTES: usize = 4 * 1024 * 1024;
-/// Above this estimate, `too_large` examines a value before it is read.
-const SUSPICIOUS_BYTES: usize = 8 * 1024 * 1024;
-/// The estimate for a value if the source refuses `MEMORY USAGE`.
-const UNKNOWN_BYTES: usize = 64 * 1024;
+/// The most elements of a collection that is read with one command. The source measures that many
+/// within a few milliseconds.
+pub(super) const MOST_MEASURED: u64 = 32 * 1024;
+/// The bytes that an element may have in a reply, beyond those that it takes in the source.
+const ELEMENT_REPLY_BYTES: u64 = 32;
+/// The estimate for an element if the source refuses `MEMORY USAGE`.
+const UNKNOWN_ELEMENT_BYTES: u64 = 1024;
+/// The most time between the two readings of a TTL, in milliseconds.
+const TTL_DRIFT_MS: i64 = 1000;
+/// How often the keys that changed while they were read are read again.
+const MOST_ROUNDS: u32 = 8;
 
 /// What the source has under a key.
 #[derive(Debug, PartialEq, Eq)]
@@ -72,8 +77,11 @@ pub(super) struct Reading {
     found: Vec<(Bytes, SourceValue)>,
     /// Keys whose values are still to be read.
     known: VecDeque<SizedKey>,
-    /// Keys whose type changed before their value was read. They start again with `TYPE`.
-    retyped: Vec<Bytes>,
+    /// Keys whose type or TTL changed while their value was read. They start again with `TYPE`.
+    pub(super) changed: Vec<Bytes>,
+    rounds: u32,
+    /// Keys whose values are too large for one reply.
+    pub(super) large: Vec<(Bytes, &'static Kind)>,
 }
 
 /// The state of a SCAN.
@@ -139,17 +147,18 @@ impl Link {
     ) -> Result<Vec<(Bytes, SourceValue)>, Trouble> {
         while reading.found.is_empty() {
             if reading.known.is_empty() {
-                if reading.retyped.is_empty() {
+                if reading.changed.is_empty() || reading.rounds == MOST_ROUNDS {
                     break;
                 }
-                let retyped = mem::take(&mut reading.retyped);
-                self.read_sizes(retyped, reading).await?;
+                reading.rounds += 1;
+                self.read_sizes(mem::take(&mut reading.changed), reading).await?;
                 continue;
             }
+            self.keep_checking().await?;
             let mut bytes = 0;
             let fits = |one: &&SizedKey| {
                 bytes += one.bytes;
-                bytes <= CHUNK_BYTES
+                bytes <= self.condition.reply_bytes / 4
             };
             let count = reading.known.iter().take_while(fits).count().max(1);
             let chunk = reading.known.drain(..count).collect();
@@ -158,25 +167,20 @@ impl Link {
         Ok(mem::take(&mut reading.found))
     }
 
-    /// Reads the type and the estimated size of each key. Queues the keys that can be copied in
-    /// `reading.known`, and reports the others as missing or unfit.
+    /// Reads the type and the size of each key. Queues the keys that can be copied in
+    /// `reading.known` or `reading.large`, and reports the others as missing or unfit.
     async fn read_sizes(&mut self, keys: Vec<Bytes>, reading: &mut Reading) -> Result<(), Trouble> {
-        for key in &keys {
-            self.send(&[b"TYPE", key]);
-            self.send(&[b"MEMORY", b"USAGE", key]);
-        }
-        let mut known = Vec::with_capacity(keys.len());
+        self.keep_checking().await?;
+        keys.iter().for_each(|key| self.send(&[b"TYPE", key]));
+        let mut typed = Vec::with_capacity(keys.len());
         for key in keys {
-            let (kind, size) = (self.reply().await?, self.reply().await?);
-            let name = match kind {
+            let name = match self.reply().await? {
                 Reply::Text(name) => name,
                 Reply::Error(text) => return Err(self.refused("TYPE", &text)),
                 _ => return Err(self.unexpected("TYPE")),
             };
-            let bytes = size.number().and_then(|bytes| usize::try_from(bytes).ok());
-            let bytes = bytes.unwrap_or(UNKNOWN_BYTES);
             match Kind::named(&name) {
-                Some(kind) => known.push(SizedKey { key, kind, bytes }),
+                Some(kind) => typed.push((key, kind)),
                 None if name == "none" => reading.found.push((key, SourceValue::Missing)),
                 None => {
                     let name = String::from_utf8_lossy(&name).into_owned();
@@ -184,34 +188,53 @@ impl Link {
                 }
             }
         }
-        for one in known {
-            match self.too_large(&one).await? {
-                Some(why) => reading.found.push((one.key, SourceValue::Unfit(why))),
-                None => reading.known.push_back(one),
+        typed.iter().for_each(|(key, kind)| self.send(&[kind.length.as_bytes(), key]));
+        let mut counted = Vec::new();
+        for (key, kind) in typed {
+            match self.length_reply(kind).await? {
+                None => reading.changed.push(key),
+                Some(bytes) if kind.elements.is_none() => self.queue(key, kind, bytes, reading),
+                Some(count) if count > MOST_MEASURED => reading.large.push((key, kind)),
+                Some(count) => counted.push((key, kind, count)),
             }
+        }
+        // By default, MEMORY USAGE extrapolates from a few elements. Not every server has SAMPLES.
+        for (key, ..) in &counted {
+            self.send(&[b"MEMORY", b"USAGE", key, b"SAMPLES", b"0"]);
+            self.send(&[b"MEMORY", b"USAGE", key]);
+        }
+        for (key, kind, count) in counted {
+            let (exact, sampled) = (self.reply().await?.number(), self.reply().await?.number());
+            let bytes = exact.or(sampled).map_or(count * UNKNOWN_ELEMENT_BYTES, i64::unsigned_abs);
+            self.queue(key, kind, bytes + count * ELEMENT_REPLY_BYTES, reading);
         }
         Ok(())
     }
 
-    /// Why a value is certainly too large to be read, if it is. `MEMORY USAGE` extrapolates from a
-    /// few elements, so a large collection is counted, and measured again with `SAMPLES 0`.
-    async fn too_large(&mut self, one: &SizedKey) -> Result<Option<Unfit>, Trouble> {
-        if one.bytes <= SUSPICIOUS_BYTES {
-            return Ok(None);
+    /// Queues a key whose value has about `bytes` in a reply.
+    fn queue(&self, key: Bytes, kind: &'static Kind, bytes: u64, reading: &mut Reading) {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        if kind.elements.is_none() && bytes > LARGEST_VALUE_BYTES {
+            reading.found.push((key, SourceValue::Unfit(Unfit::Large)));
+        } else if bytes > self.condition.reply_bytes {
+            reading.large.push((key, kind));
+        } else {
+            reading.known.push_back(SizedKey { key, kind, bytes });
         }
-        let Some((command, most)) = one.kind.count else {
-            return Ok((one.bytes > 2 * one.kind.most_bytes).then_some(Unfit::Large));
-        };
-        self.send(&[command.as_bytes(), &one.key]);
-        let parts = self.reply().await?.number().unwrap_or_default();
-        if usize::try_from(parts).is_ok_and(|parts| parts > most) {
-            return Ok(Some(Unfit::ManyParts(one.kind.name)));
+    }
+
+    /// The number of a value's elements or bytes; `None` if the key has another type by now.
+    pub(super) async fn length(&mut self, key: &[u8], kind: &Kind) -> Result<Option<u64>, Trouble> {
+        self.send(&[kind.length.as_bytes(), key]);
+        self.length_reply(kind).await
+    }
+
+    async fn length_reply(&mut self, kind: &Kind) -> Result<Option<u64>, Trouble> {
+        match self.reply().await? {
+            Reply::Error(text) if text.starts_with("WRONGTYPE") => Ok(None),
+            Reply::Error(text) => Err(self.refused(kind.length, &text)),
+            reply => Ok(Some(reply.number().unwrap_or(0).unsigned_abs())),
         }
-        self.send(&[b"MEMORY", b"USAGE", &one.key, b"SAMPLES", b"0"]);
-        let bytes = self.reply().await?.number().unwrap_or_default();
-        let is_large =
-            usize::try_from(bytes).is_ok_and(|bytes| bytes > one.kind.suspicious_bytes());
-        Ok(is_large.then_some(Unfit::Large))
     }
 
     /// Reads values with their TTLs.
@@ -220,45 +243,42 @@ impl Link {
         chunk: Vec<SizedKey>,
         reading: &mut Reading,
     ) -> Result<(), Trouble> {
-        let before = reading.found.len();
+        let first = reading.found.len();
         for SizedKey { key, kind, .. } in &chunk {
-            self.send(&[b"MULTI"]);
             let word = |word: &&'static str| if *word == KEY { key } else { word.as_bytes() };
+            self.send(&[b"PTTL", key]);
             self.send(&kind.read.iter().map(word).collect::<Vec<&[u8]>>());
             self.send(&[b"PTTL", key]);
-            self.send(&[b"EXEC"]);
         }
         for SizedKey { key, kind, .. } in chunk {
-            for command in ["MULTI", kind.read[0], "PTTL"] {
-                if let Reply::Error(text) = self.reply().await? {
-                    return Err(self.refused(command, &text));
-                }
-            }
-            match self.reply().await? {
-                Reply::Array(2) => {}
-                Reply::Error(text) => return Err(self.refused("EXEC", &text)),
-                _ => return Err(self.unexpected("EXEC")),
-            }
-            let value = self.value(kind).await?;
-            let ttl = self.reply().await?;
-            let Some(ttl) = ttl.number() else { return Err(self.unexpected("PTTL")) };
+            let before = self.ttl_reply().await?;
+            let value = self.whole_reply(kind, kind.read[0].as_bytes()).await?;
+            let ttl = self.ttl_reply().await?;
+            // PTTL replies -2 for a missing key, and -1 for a key without a TTL.
+            let is_same = before == ttl || ttl >= 0 && (0..=TTL_DRIFT_MS).contains(&(before - ttl));
+            let is_empty = |reply: &[Reply]| matches!(reply, [Reply::Missing | Reply::Array(0)]);
             let found = match value {
-                // PTTL replies -2 for a missing key, and -1 for a key without a TTL.
                 _ if ttl == -2 => SourceValue::Missing,
-                None => {
-                    reading.retyped.push(key);
-                    continue;
-                }
                 Some(Err(why)) => SourceValue::Unfit(why),
-                Some(Ok(value)) => {
-                    let ttl = u64::try_from(ttl).ok().map(Duration::from_millis);
-                    // A TTL beyond the range of `Instant` counts as none.
-                    SourceValue::Value(value, ttl.and_then(|ttl| Instant::now().checked_add(ttl)))
+                Some(Ok(reply)) if is_same && !is_empty(&reply) => match (kind.pack)(reply) {
+                    Ok(value) => SourceValue::Value(value, expiry(ttl)),
+                    Err(why) => SourceValue::Unfit(why),
+                },
+                _ => {
+                    reading.changed.push(key);
+                    continue;
                 }
             };
             reading.found.push((key, found));
         }
-        self.field_ttls(&mut reading.found[before..]).await
+        self.field_ttls(&mut reading.found[first..]).await
+    }
+
+    async fn ttl_reply(&mut self) -> Result<i64, Trouble> {
+        match self.reply().await? {
+            Reply::Error(text) => Err(self.refused("PTTL", &text)),
+            reply => reply.number().ok_or_else(|| self.unexpected("PTTL")),
+        }
     }
 
     /// Reads the TTLs of hash fields, which Redis has since 7.4. A hash with such TTLs becomes
@@ -271,68 +291,102 @@ impl Link {
         for (key, found) in found {
             let SourceValue::Value(value @ AnyValue::Hash(_), _) = found else { continue };
             let AnyValue::Hash(hash) = &*value else { continue };
-            let count = hash.len().to_string();
-            let words = [&b"HPTTL"[..], key, b"FIELDS", count.as_bytes()];
-            let names = hash.iter().map(|(name, _)| &name[..]);
-            self.send(&words.into_iter().chain(names).collect::<Vec<_>>());
+            self.send_for_fields("HPTTL", key, hash.iter().map(|(name, _)| &name[..]));
             hashes.push(value);
         }
         for value in hashes {
-            let count = match self.reply().await? {
-                Reply::Array(count) => count,
-                Reply::Error(text) if text.starts_with("NOPERM") => {
-                    return Err(self.refused("HPTTL", &text));
-                }
-                Reply::Error(text) => {
-                    // The key may have another type by now. Any other error is taken to mean that
-                    // the source lacks HPTTL.
-                    self.has_field_ttls &= text.starts_with("WRONGTYPE");
-                    continue;
-                }
-                _ => return Err(self.unexpected("HPTTL")),
-            };
-            let mut ttls = Vec::with_capacity(count);
-            for _ in 0..count {
-                ttls.push(self.reply().await?.number().unwrap_or_default());
+            if let Some(ttls) = self.field_times_reply("HPTTL").await? {
+                set_field_ttls(value, &ttls);
             }
-            set_field_ttls(value, &ttls);
         }
         Ok(())
     }
 
-    /// Consumes the whole reply of `kind.read`, and converts it. `None` if the key has another type
-    /// by now.
-    async fn value(&mut self, kind: &Kind) -> Result<Option<Result<AnyValue, Unfit>>, Trouble> {
-        let (mut found, mut bytes, mut parts) = (Vec::new(), 0, 1);
-        let mut is_large = false;
+    /// The replies of `HPTTL` or `HPEXPIRETIME` for some fields; `None` if there are none.
+    pub(super) async fn field_times<'a>(
+        &mut self,
+        command: &str,
+        key: &[u8],
+        names: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) -> Result<Option<Vec<i64>>, Trouble> {
+        if !self.has_field_ttls {
+            return Ok(None);
+        }
+        self.send_for_fields(command, key, names);
+        self.field_times_reply(command).await
+    }
+
+    fn send_for_fields<'a>(
+        &mut self,
+        command: &str,
+        key: &[u8],
+        names: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) {
+        let count = names.len().to_string();
+        let mut words = vec![command.as_bytes(), key, b"FIELDS", count.as_bytes()];
+        names.for_each(|name| words.push(name));
+        self.send(&words);
+    }
+
+    async fn field_times_reply(&mut self, command: &str) -> Result<Option<Vec<i64>>, Trouble> {
+        let count = match self.reply().await? {
+            Reply::Array(count) => count,
+            // The key has another type by now.
+            Reply::Error(text) if text.starts_with("WRONGTYPE") => return Ok(None),
+            Reply::Error(text) if text.starts_with("ERR") => {
+                // The source lacks the command.
+                self.has_field_ttls &= command != "HPTTL";
+                return Ok(None);
+            }
+            Reply::Error(text) => return Err(self.refused(command, &text)),
+            _ => return Err(self.unexpected(command)),
+        };
+        let mut times = Vec::with_capacity(count);
+        for _ in 0..count {
+            times.push(self.reply().await?.number().unwrap_or_default());
+        }
+        Ok(Some(times))
+    }
+
+    /// Consumes the whole reply to a command that reads a value. The elements of each array follow
+    /// its `Reply::Array`. `None` if the key has changed so that the command fails.
+    pub(super) async fn whole_reply(
+        &mut self,
+        kind: &Kind,
+        command: &[u8],
+    ) -> Result<Option<Result<Vec<Reply>, Unfit>>, Trouble> {
+        let (mut found, mut parts, mut is_large) = (Vec::new(), 1, false);
         while parts > 0 {
             parts -= 1;
-            match self.reply().await? {
-                Reply::Array(count) => {
-                    parts += count;
-                    found.push(Reply::Array(count));
-                }
-                Reply::Text(text) => {
-                    bytes += text.len();
-                    found.push(Reply::Text(text));
-                }
+            let reply = self.reply().await?;
+            match &reply {
+                Reply::Array(count) => parts += count,
                 Reply::TooLong(_) => is_large = true,
-                // The key is gone, which the caller learns from PTTL.
-                Reply::Missing => found.push(Reply::Missing),
+                Reply::Text(_) | Reply::Missing => {}
+                Reply::Error(text)
+                    if ["WRONGTYPE", "NOGROUP", "ERR no such key"]
+                        .iter()
+                        .any(|gone| text.starts_with(gone)) =>
+                {
+                    return Ok(None);
+                }
                 // Redis 5 lacks `XINFO STREAM FULL`.
-                Reply::Error(text) if kind.name == "stream" && !text.starts_with("WRONGTYPE") => {
+                Reply::Error(text) if kind.name == "stream" && text.starts_with("ERR") => {
                     return Ok(Some(Err(Unfit::Type("stream".into()))));
                 }
-                Reply::Error(text) if text.starts_with("WRONGTYPE") => return Ok(None),
-                Reply::Error(text) => return Err(self.refused(kind.read[0], &text)),
+                Reply::Error(text) => {
+                    return Err(self.refused(&String::from_utf8_lossy(command), text));
+                }
             }
-            if is_large || bytes > kind.most_bytes {
-                is_large = true;
-                found.clear();
-            }
+            found.push(reply);
         }
-        Ok(Some(if is_large { Err(Unfit::Large) } else { (kind.pack)(found) }))
+        Ok(Some(if is_large { Err(Unfit::Large) } else { Ok(found) }))
     }
+}
+
+/// When a key with this reply to `PTTL` expires. A TTL beyond the range of `Instant` is none.
+pub(super) fn expiry(ttl_ms: i64) -> Option<Instant> {
+    Instant::now().checked_add(Duration::from_millis(u64::try_from(ttl_ms).ok()?))
 }
 
 /// Gives the fields of a hash the TTLs that `HPTTL` has replied, in milliseconds.

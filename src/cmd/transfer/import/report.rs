@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, fmt};
 
 use serde_json::{Value, json};
 
-use super::kinds::MAX_ELEMENTS_BYTES;
 use crate::{
     cmd::output::{count, escaped, shown},
     state::MAX_KEY_BYTES,
@@ -22,8 +21,6 @@ pub(super) enum Unfit {
     Key,
     /// The value is too large.
     Large,
-    /// A collection of this type has too many elements.
-    ManyParts(&'static str),
     /// A score is no number.
     Score,
     /// The cluster has refused the key with this message.
@@ -35,12 +32,7 @@ impl fmt::Display for Unfit {
         match self {
             Self::Type(name) => write!(f, "of the type {name}"),
             Self::Key => write!(f, "that are empty or longer than {MAX_KEY_BYTES} bytes"),
-            Self::Large => write!(
-                f,
-                "with a value above value_bytes (see larder limits get), or above \
-                 {MAX_ELEMENTS_BYTES} bytes for a hash, a list or a set"
-            ),
-            Self::ManyParts(name) => write!(f, "with a {name} of too many parts"),
+            Self::Large => write!(f, "with a value above value_bytes (see larder limits get)"),
             Self::Score => write!(f, "with a score that is no number"),
             Self::Refused(why) => write!(f, "that the cluster refuses ({why})"),
         }
@@ -105,6 +97,17 @@ pub(super) struct Report {
     pub(super) only_in_larder: KeySample,
     /// Keys that another client has written in the source meanwhile.
     pub(super) changed: KeySample,
+    /// Keys that changed each time that they were read, and were neither copied nor compared.
+    pub(super) restless: KeySample,
+    /// Why the source's data may be older than its primary's.
+    pub(super) stale: Option<String>,
+    /// Whether the source's own count shows a write during the comparison. That needs no keyspace
+    /// notifications.
+    pub(super) is_source_written: bool,
+    /// With `--follow`, how many keys Larder's keyspace had evicted when the comparison began.
+    pub(super) evictions_before: u64,
+    /// How many it has evicted since.
+    pub(super) evicted: u64,
     pub(super) unfit: BTreeMap<Unfit, KeySample>,
 }
 
@@ -159,7 +162,6 @@ impl Report {
                 Unfit::Type(name) => ("TYPE", Some(name.as_str())),
                 Unfit::Key => ("KEY_LENGTH", None),
                 Unfit::Large => ("VALUE_BYTES", None),
-                Unfit::ManyParts(name) => ("PARTS", Some(*name)),
                 Unfit::Score => ("SCORE", None),
                 Unfit::Refused(_) => ("REFUSED", None),
             };
@@ -180,6 +182,8 @@ impl Report {
             "missing": self.missing.json(),
             "only_in_larder": self.only_in_larder.json(),
             "changed_meanwhile": self.changed.json(),
+            "changed_while_read": self.restless.json(),
+            "stale": self.stale,
             "unfit": unfit.collect::<Vec<_>>(),
         })
     }
@@ -195,6 +199,7 @@ impl Report {
             self.kept.line("with another value in Larder"),
             self.only_in_larder.line("only in Larder"),
             self.changed.line("written in the source meanwhile"),
+            self.restless.line("changed during each attempt to read it"),
         ];
         unfit.chain(others).flatten().collect()
     }
@@ -217,9 +222,7 @@ mod tests {
             report.lines(),
             [
                 "4 keys of the type list do not fit, for example: a, b, c, ...",
-                "1 key with a value above value_bytes (see larder limits get), or above \
-                 268435456 bytes for a hash, a list or \
-                 a set does not fit: \\xff",
+                "1 key with a value above value_bytes (see larder limits get) does not fit: \\xff",
             ]
         );
         let list =

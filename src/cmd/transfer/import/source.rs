@@ -1,11 +1,14 @@
 //! A connection to the source, and what its errors mean.
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::address::Address;
+use super::{
+    address::Address,
+    condition::{Condition, EvictionGuard},
+};
 use crate::{
     client::ClientError,
     cmd::Failure,
@@ -56,20 +59,25 @@ pub(super) struct Source {
     /// The file with the CA certificates, from `--source-ca`.
     authorities: Option<PathBuf>,
     connector: Connector,
+    pub(super) guard: Arc<EvictionGuard>,
 }
 
 impl Source {
     /// `authorities` are as for [`Address::connector`].
-    pub(super) fn new(address: Address, authorities: Option<PathBuf>) -> Result<Self, Failure> {
+    pub(super) fn new(
+        address: Address,
+        authorities: Option<PathBuf>,
+        guard: Arc<EvictionGuard>,
+    ) -> Result<Self, Failure> {
         let connector = address.connector(authorities.as_deref())?;
-        Ok(Self { address, authorities, connector })
+        Ok(Self { address, authorities, connector, guard })
     }
 
     /// Another server with the same credentials. Its certificate must have the name `certified`.
     pub(super) fn at(&self, server: HostPort, certified: &str) -> Result<Self, Failure> {
         let address = Address { server, ..self.address.clone() };
         let connector = address.connector_to(certified, self.authorities.as_deref())?;
-        Ok(Self { address, authorities: self.authorities.clone(), connector })
+        Ok(Self { address, connector, ..self.clone() })
     }
 
     /// Opens a connection to the database.
@@ -83,7 +91,12 @@ impl Source {
             ))
         })?;
         let connection = RedisConnection::new(stream).with_longest_text(LARGEST_VALUE_BYTES);
-        let mut link = Link { connection, source: self.clone(), has_field_ttls: true };
+        let mut link = Link {
+            connection,
+            source: self.clone(),
+            has_field_ttls: true,
+            condition: Condition::default(),
+        };
         if let Some(password) = password {
             let mut words: Vec<&[u8]> = vec![b"AUTH"];
             words.extend(user.as_ref().map(String::as_bytes));
@@ -143,6 +156,7 @@ pub(super) struct Link {
     pub(super) source: Source,
     /// Whether the server may support TTLs of hash fields. True until it rejects `HPTTL`.
     pub(super) has_field_ttls: bool,
+    pub(super) condition: Condition,
 }
 
 impl Link {
@@ -288,7 +302,7 @@ mod tests {
             }
         });
         let address: SourceAddress = address.parse().unwrap();
-        let source = Source::new(address.parse()?, None)?;
+        let source = Source::new(address.parse()?, None, Arc::default())?;
         source.connect().await.map(drop).map_err(Failure::from)
     }
 

@@ -13,16 +13,18 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::read::SourceValue;
 use crate::{
     client::{
-        AnyEntry, BatchOutcome, Client, ClientError, Consistency, DeleteOptions, GetResult,
-        Operation, Page, ScanOptions,
+        AnyEntry, BatchOutcome, Client, ClientError, DeleteOptions, GetResult, Operation, Page,
+        ScanOptions,
     },
     cmd::{
         Failure,
         transfer::{
             bulk::{Bulk, BulkCounts, BulkOptions, RefusedKey},
             bulk_key::BulkKey,
+            scan_parts::{KeyPart, PartScan, Scanner},
         },
     },
+    state::ValueSize,
 };
 
 /// The most operations of a request.
@@ -30,13 +32,14 @@ const OPERATIONS: usize = 1000;
 /// The most bytes of values that one request reads. A larger value is read alone.
 const BYTES: usize = 1024 * 1024;
 /// Requests in flight.
-const IN_FLIGHT: usize = 8;
+const IN_FLIGHT: usize = 4;
 /// Pause before a request is sent again. The client itself has tried several times before.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The keyspace that the keys go to.
 pub(super) struct Target {
     client: Client,
+    scanner: Scanner,
     keyspace: Arc<str>,
     patience: Duration,
     bulk: Bulk,
@@ -53,12 +56,13 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn new(client: &Client, keyspace: &str, options: BulkOptions) -> Self {
+    pub(super) fn new(scanner: &Scanner, keyspace: &str, options: BulkOptions) -> Self {
         Self {
-            client: client.keyspace(keyspace),
+            client: scanner.client.keyspace(keyspace),
+            scanner: scanner.keyspace(keyspace),
             keyspace: keyspace.into(),
             patience: options.patience,
-            bulk: Bulk::new(client, options),
+            bulk: Bulk::new(scanner, options),
             counted: BulkCounts::default(),
             deleted: 0,
             undeleted: Vec::new(),
@@ -70,6 +74,12 @@ impl Target {
     /// Reads one page of a scan.
     pub(super) async fn page(&self, options: &ScanOptions) -> Result<Page, Failure> {
         self.with_retries(async || self.client.scan_page(options, None).await).await
+    }
+
+    /// How many keys the keyspace has ever evicted.
+    pub(super) async fn evictions(&self) -> Result<u64, Failure> {
+        let all = self.with_retries(async || self.client.keyspaces().await).await?.keyspaces;
+        Ok(all.iter().find(|one| one.name == *self.keyspace).map_or(0, |own| own.evictions))
     }
 
     /// Starts to keep the hashes of the written keys, if there are several shards. A version alone
@@ -101,7 +111,8 @@ impl Target {
     }
 
     /// Reads these keys from Larder, in order. The source's values only serve to estimate the size
-    /// of each request. `with_field_ttls` reads each hash again, with the TTLs of its fields.
+    /// of each request, and to cut off a collection that is far larger. `with_field_ttls` reads
+    /// each hash again, with the TTLs of its fields.
     pub(super) async fn read_entries(
         &mut self,
         keys: &[(Bytes, SourceValue)],
@@ -123,8 +134,8 @@ impl Target {
             left = later;
             let gets = || now.iter().map(|(key, _)| Operation::get(key.clone())).collect();
             let answer = self.with_retries(async || self.client.batch(gets()).await).await?;
-            let reads = now.iter().zip(answer.results).map(async |((key, _), result)| {
-                let read = async || self.client.get_any(key.clone(), Consistency::default()).await;
+            let reads = now.iter().zip(answer.results).map(async |((key, found), result)| {
+                let read = async || self.scanner.get_at_most(key, found.bytes() + BYTES).await;
                 match result {
                     Ok(BatchOutcome::Get(result)) if !with_field_ttls || !is_hash(&result) => {
                         Ok(AnyEntry::of(key.clone(), result))
@@ -148,6 +159,37 @@ impl Target {
             self.bulk.write(&self.keyspace, key, false).await.map_err(stopped)?;
         }
         if self.bulk.full().is_empty() { Ok(()) } else { self.finish().await.map(drop) }
+    }
+
+    /// Writes the next part of a collection of this size. It appears with its last part.
+    pub(super) async fn write_part(
+        &mut self,
+        part: BulkKey,
+        size: ValueSize,
+        continues: bool,
+    ) -> Result<(), Failure> {
+        self.bulk.announce(size);
+        if !continues {
+            return self.write(vec![part]).await;
+        }
+        self.bulk.write(&self.keyspace, part, true).await.map_err(stopped)
+    }
+
+    /// See [`Bulk::abandon`].
+    pub(super) async fn abandon(&mut self) {
+        self.bulk.abandon().await;
+    }
+
+    /// Begins to read a key in parts.
+    pub(super) async fn parts_of(&mut self, key: &Bytes) -> Result<PartScan, Failure> {
+        if self.bulk.is_busy(key) {
+            self.bulk.settle().await.map_err(stopped)?;
+        }
+        Ok(self.scanner.parts_of(key))
+    }
+
+    pub(super) async fn next_part(&self, parts: &mut PartScan) -> Result<Option<KeyPart>, Failure> {
+        self.with_retries(async || parts.next().await).await
     }
 
     /// Deletes these versions of keys that [`Target::read_entries`] has returned.

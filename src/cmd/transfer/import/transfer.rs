@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     changes::Changes,
+    condition::WriteCount,
     forecast::Forecast,
     kinds::is_same,
     primaries::Primaries,
@@ -32,7 +33,7 @@ use crate::{
         progress::{Progress, Unit},
         transfer::bulk_key::{BulkKey, Expiry, size},
     },
-    state::ValueLimit,
+    state::{ValueLimit, ValueSize},
 };
 
 /// Keys that are compared at once.
@@ -41,8 +42,10 @@ const PAGE: usize = 1000;
 /// TTLs that differ by at most this much are equal, because two clocks measure them. A key with a
 /// shorter TTL may already be gone on one side.
 const TOLERANCE: Duration = Duration::from_secs(2);
-/// The tolerance grows by the TTL divided by this number.
+/// The tolerance grows by the TTL divided by this number, up to [`MOST_TOLERANCE`].
 const TOLERANCE_PART: u32 = 50;
+/// A write that waits for an election keeps its TTL, so its key expires that much later.
+const MOST_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// What to do about differences.
 #[derive(Debug, Clone, Copy)]
@@ -56,6 +59,8 @@ pub(super) struct Rules {
     /// `--follow`: delete a key that the source has lost, if this process has written it or found
     /// it equal.
     pub(super) follow: bool,
+    /// `--all`: every database of the source is imported.
+    pub(super) is_of_all: bool,
     /// The cluster's limit for values.
     pub(super) value_limit: ValueLimit,
     /// The cluster's feature level, which decides how keys are counted.
@@ -64,7 +69,7 @@ pub(super) struct Rules {
 
 /// Why a key is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cause {
+pub(super) enum Cause {
     /// The scan of the source has returned the key.
     Listed,
     /// The source has reported a change of the key.
@@ -101,6 +106,16 @@ impl Transfer<'_> {
         let total = self.primaries.count_keys().await?.filter(|_| self.prefix.is_empty());
         self.progress = Some(Progress::new(self.printer, Unit::Keys, total, 0));
         self.report = Report::default();
+        // What was stale before this comparison does not matter.
+        self.primaries.take_stale().await?;
+        let mut writes = Vec::new();
+        if self.rules.follow || self.rules.is_comparison {
+            self.primaries.catch_up().await?;
+            writes = self.write_counts().await?;
+        }
+        if self.rules.follow {
+            self.report.evictions_before = self.target.evictions().await?;
+        }
         let mut done = 0;
         for primary in 0..self.primaries.links.len() {
             self.compare_primary(primary, &mut done, changes).await?;
@@ -109,7 +124,29 @@ impl Transfer<'_> {
             self.only_in_larder(changes).await?;
         }
         self.finish().await?;
-        self.primaries.check().await
+        self.primaries.check().await?;
+        if !writes.is_empty() {
+            let pairs = self.write_counts().await?.into_iter().zip(writes);
+            let mut known = pairs.filter_map(|(now, before)| now.zip(before));
+            self.report.is_source_written =
+                known.any(|(now, before)| now.shows_write_since(before));
+        }
+        self.note_stale().await
+    }
+
+    /// The count of each primary's writes, unless it includes keys that are not imported.
+    async fn write_counts(&mut self) -> Result<Vec<Option<WriteCount>>, Trouble> {
+        let mut counts = Vec::new();
+        for link in self.primaries.links.iter_mut().filter(|_| self.prefix.is_empty()) {
+            counts.push(link.write_count(self.rules.is_of_all).await?);
+        }
+        Ok(counts)
+    }
+
+    /// Reports if the source has had stale data since the comparison began.
+    pub(super) async fn note_stale(&mut self) -> Result<(), Trouble> {
+        self.report.stale = self.primaries.take_stale().await?.or(self.report.stale.take());
+        Ok(())
     }
 
     /// Compares the keys of one primary, and adds their number to `done`.
@@ -124,6 +161,7 @@ impl Transfer<'_> {
             let (link, report) = (&mut self.primaries.links[primary], &mut self.report);
             let mut unfit = |why: Unfit, key: &[u8]| report.unfit.entry(why).or_default().add(key);
             goes_on = link.scan(&mut cursor, &mut keys, &mut unfit).await?;
+            let before = *done;
             if keys.len() >= PAGE || !goes_on {
                 keys.sort_unstable();
                 keys.dedup();
@@ -133,19 +171,22 @@ impl Transfer<'_> {
                     progress.set(*done, format!("{} equal", self.report.same));
                 }
             }
-            self.apply_changes(changes).await?;
+            self.apply_changes(changes, (*done - before) as usize).await?;
             self.primaries.keep_alive().await?;
         }
         Ok(())
     }
 
-    /// Applies the changes that the source has reported. Returns their number.
+    /// Applies about `most` of the changes that the source has reported, and returns their number.
+    /// A comparison applies as many as it compares keys. Otherwise a busy source would have it read
+    /// all hot keys again after each page.
     pub(super) async fn apply_changes(
         &mut self,
         changes: Option<&Changes>,
+        most: usize,
     ) -> Result<usize, Trouble> {
         let Some(changes) = changes else { return Ok(0) };
-        let keys = changes.take()?;
+        let keys = changes.take(most)?;
         for keys in keys.chunks(PAGE) {
             self.reconcile(keys.to_vec(), Cause::Changed).await?;
         }
@@ -191,7 +232,7 @@ impl Transfer<'_> {
             let keys = page.entries.into_iter().map(|entry| entry.key).collect();
             let gone = self.primaries.missing(keys).await?;
             self.reconcile(gone, Cause::OnlyInLarder).await?;
-            self.apply_changes(changes).await?;
+            self.apply_changes(changes, PAGE).await?;
         }
     }
 
@@ -200,31 +241,36 @@ impl Transfer<'_> {
         for (primary, keys) in self.primaries.split(keys).into_iter().enumerate() {
             let mut reading = self.primaries.links[primary].read(keys).await?;
             loop {
-                let link = &mut self.primaries.links[primary];
-                let (mut found, has_field_ttls) =
-                    (link.next_found(&mut reading).await?, link.has_field_ttls);
+                let found = self.primaries.links[primary].next_found(&mut reading).await?;
                 if found.is_empty() {
                     break;
                 }
-                found.iter_mut().for_each(|(_, one)| one.check(self.rules.value_limit));
-                if cause == Cause::Listed {
-                    found.iter().for_each(|(key, found)| self.count(key, found));
-                }
-                if self.forecast.is_none() {
-                    self.reconcile_found(found, has_field_ttls, cause).await?;
-                }
+                self.reconcile_found(found, primary, cause).await?;
+            }
+            reading.changed.iter().for_each(|key| self.report.restless.add(key));
+            for large in reading.large {
+                self.reconcile_large(primary, large, cause).await?;
             }
         }
         Ok(())
     }
 
-    /// Reads the same keys from Larder, and writes or deletes those that differ from `found`.
-    async fn reconcile_found(
+    /// Counts the keys that a primary has returned. Unless this is a dry run, reads them from
+    /// Larder, and writes or deletes those that differ.
+    pub(super) async fn reconcile_found(
         &mut self,
-        found: Vec<(Bytes, SourceValue)>,
-        has_field_ttls: bool,
+        mut found: Vec<(Bytes, SourceValue)>,
+        primary: usize,
         cause: Cause,
     ) -> Result<(), Trouble> {
+        found.iter_mut().for_each(|(_, one)| one.check(self.rules.value_limit));
+        if cause == Cause::Listed {
+            found.iter().for_each(|(key, found)| self.count(key, found));
+        }
+        if self.forecast.is_some() {
+            return Ok(());
+        }
+        let has_field_ttls = self.primaries.links[primary].has_field_ttls;
         let stored = self.target.read_entries(&found, has_field_ttls).await?;
         let (mut writes, mut deletes) = (Vec::new(), Vec::new());
         for ((key, found), stored) in found.into_iter().zip(stored) {
@@ -244,18 +290,29 @@ impl Transfer<'_> {
 
     /// Counts a key of the source in the report, as fitting or unfit, and in a dry run's forecast.
     fn count(&mut self, key: &[u8], found: &SourceValue) {
-        let why = match found {
-            SourceValue::Missing => return,
-            SourceValue::Unfit(why) => why.clone(),
+        match found {
+            SourceValue::Missing => {}
+            SourceValue::Unfit(why) => self.report.unfit.entry(why.clone()).or_default().add(key),
             SourceValue::Value(value, expires) => {
-                let size = size(value);
-                match self.forecast.as_mut().map(|all| all.add(key, size, expires.is_some())) {
-                    Some(Err(why)) => Unfit::Refused(why),
-                    _ => return self.report.fits(size.counted(key, self.rules.feature_level)),
-                }
+                self.count_size(key, size(value), expires.is_some());
             }
-        };
-        self.report.unfit.entry(why).or_default().add(key);
+        }
+    }
+
+    /// Counts a key of the source whose value has this size.
+    pub(super) fn count_size(&mut self, key: &[u8], size: ValueSize, expires: bool) {
+        match self.forecast.as_mut().map(|all| all.add(key, size, expires)) {
+            Some(Err(why)) => self.report.unfit.entry(Unfit::Refused(why)).or_default().add(key),
+            _ => self.report.fits(size.counted(key, self.rules.feature_level)),
+        }
+    }
+
+    /// Counts a key whose version in Larder equals the source's.
+    pub(super) fn note_equal(&mut self, key: &[u8], version: u64, cause: Cause) {
+        self.report.same += u64::from(cause != Cause::Changed);
+        if self.rules.follow {
+            self.target.adopt(key, version);
+        }
     }
 
     /// Decides what to change, given the source's value (`found`) and Larder's (`stored`). Counts
@@ -284,10 +341,7 @@ impl Transfer<'_> {
         let left = expires.map(|expires| expires.saturating_duration_since(Instant::now()));
         match stored {
             Some(here) if is_same(&value, &here.value) && is_same_ttl(left, here.ttl) => {
-                self.report.same += u64::from(cause != Cause::Changed);
-                if self.rules.follow {
-                    self.target.adopt(key, here.version);
-                }
+                self.note_equal(key, here.version, cause);
                 None
             }
             Some(_) if !replace || is_comparison => {
@@ -328,7 +382,9 @@ fn expires_soon(ttl: Option<Duration>) -> bool {
 pub(super) fn is_same_ttl(one: Option<Duration>, other: Option<Duration>) -> bool {
     match (one, other) {
         (None, None) => true,
-        (Some(one), Some(other)) => one.abs_diff(other) <= TOLERANCE + one / TOLERANCE_PART,
+        (Some(one), Some(other)) => {
+            one.abs_diff(other) <= MOST_TOLERANCE.min(TOLERANCE + one / TOLERANCE_PART)
+        }
         _ => false,
     }
 }
@@ -345,5 +401,7 @@ mod tests {
         };
         assert!(same(None, None) && same(Some(1), Some(3)) && same(Some(1000), Some(1020)));
         assert!(!same(None, Some(1)) && !same(Some(10), Some(20)) && !same(Some(1000), Some(1030)));
+        assert!(same(Some(86_400), Some(86_460)) && !same(Some(86_400), Some(86_461)));
+        assert!(!same(Some(365 * 86_400), Some(364 * 86_400)));
     }
 }

@@ -11,11 +11,11 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{
-    LENGTH,
-    rules::{Grants, Leading, Lease, Sequence, Time},
+use super::LENGTH;
+use crate::{
+    planted::{self, Bug},
+    raft::lease_rules::{Grants, Leading, Lease, Sequence, Time},
 };
-use crate::planted::{self, Bug};
 
 /// How long a holder that has delayed writes gets no lease.
 const PENALTY: Duration = Duration::from_secs(2);

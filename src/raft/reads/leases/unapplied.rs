@@ -23,7 +23,7 @@ threshold! {
 
 /// Consecutive entries of one leader's log.
 #[derive(Debug, Default)]
-pub(super) struct Unapplied {
+pub(crate) struct Unapplied {
     /// That leader's term.
     term: u64,
     /// The index of the first entry.
@@ -34,17 +34,17 @@ pub(super) struct Unapplied {
 
 /// How the unapplied entries may change the answer to a query.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Conflicts {
+pub(crate) struct Conflicts {
     /// The last entry whose commands may change it.
-    pub(super) last_write: Option<u64>,
+    pub(crate) last_write: Option<u64>,
     /// The latest timestamp of all entries.
-    pub(super) clock: UnixMillis,
+    pub(crate) clock: UnixMillis,
 }
 
 impl Unapplied {
     /// Compares a query with the entries from index `applied` up to `last`. Any query but `Get`
     /// conflicts with all of them, and so does a `Get` if the entries cannot be loaded.
-    pub(super) fn conflicts(
+    pub(crate) fn conflicts(
         &mut self,
         log: &Log,
         applied: u64,

@@ -8,6 +8,7 @@ mod libraries;
 mod loans;
 mod lower_limit;
 mod queues;
+mod reads_without_writes;
 mod rounding;
 
 use larder::proto::v1 as pb;

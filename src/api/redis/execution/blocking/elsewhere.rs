@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{many_keys::SoloPop, poll::PollResult};
 use crate::{
-    admission::{WorkBudget, run_with_restarts},
+    admission::{WorkQuota, run_with_restarts},
     api::redis::{
         commands::table,
         execution::remote::message::unknown,
@@ -45,6 +45,14 @@ fn decode(words: &[Bytes], into: &mut [After]) {
     }
 }
 
+/// Applies the slot rule if the result of a poll shows that the keyspace was spread meanwhile.
+fn check_slots<T>(found: Result<T>, wait: &Wait) -> Result<T> {
+    if found.as_ref().is_err_and(|error| error.apart().is_some()) {
+        common_slot(wait.keys.iter().map(|key| &key[..]))?;
+    }
+    found
+}
+
 /// Resolves `$` in XREAD to the last ID of each stream.
 struct NoteEnds<'a> {
     client: &'a mut Client,
@@ -61,7 +69,7 @@ impl Routable for NoteEnds<'_> {
     async fn run_at(&mut self, owner: Owner) -> Result<Option<()>> {
         let command = self.wait.command.clone();
         let asked = StreamWait { command, notes_ends: true, ..Default::default() };
-        let (asked, mut work) = (Wanted::Wait(asked), WorkBudget::default());
+        let (asked, mut work) = (Wanted::Wait(asked), WorkQuota::default());
         let answer = Box::pin(self.client.forward(owner, asked, false, &mut work)).await?;
         Ok(answer.map(|answer| decode(&answer.words, self.wait.after_mut())))
     }
@@ -73,7 +81,7 @@ struct PollAttempt<'a> {
     wait: &'a Wait,
     ticket: Option<&'a Ticket>,
     consistency: Consistency,
-    work: &'a mut WorkBudget,
+    work: &'a mut WorkQuota,
 }
 
 impl Routable for PollAttempt<'_> {
@@ -81,12 +89,7 @@ impl Routable for PollAttempt<'_> {
 
     async fn run_here(&mut self) -> Result<Option<PollResult>> {
         let Self { wait, ticket, consistency, .. } = *self;
-        let found = self.client.poll_keys(wait, ticket, consistency, self.work).await;
-        // The keyspace was spread while the client waited.
-        if found.as_ref().is_err_and(|error| error.apart().is_some()) {
-            common_slot(wait.keys.iter().map(|key| &key[..]))?;
-        }
-        found
+        check_slots(self.client.poll_keys(wait, ticket, consistency, self.work).await, wait)
     }
 
     /// A pop is made of reads and writes that find the owner themselves.
@@ -103,8 +106,8 @@ impl Routable for PollAttempt<'_> {
             after: encode(wait.after()),
             freshness: freshness(consistency),
         });
-        let answer =
-            Box::pin(self.client.forward(owner, asked, wait.wants() > 0, self.work)).await?;
+        let answer = Box::pin(self.client.forward(owner, asked, wait.wants() > 0, self.work)).await;
+        let answer = check_slots(answer, wait)?;
         Ok(answer.map(|answer| {
             ticket.inspect(|ticket| ticket.has_looked());
             (!answer.reply.is_empty()).then(|| Reply::Encoded(answer.reply).into())
@@ -124,7 +127,7 @@ impl Client {
         wait: &Wait,
         ticket: Option<&Ticket>,
         consistency: Consistency,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Option<PollResult>> {
         run_anywhere(PollAttempt { client: self, wait, ticket, consistency, work }).await
     }
@@ -134,7 +137,7 @@ impl Client {
     pub(crate) async fn poll_for_remote_client(
         &mut self,
         asked: StreamWait,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<(Option<Reply>, Vec<Bytes>)> {
         let words = &asked.command;
         let command = words.first().and_then(|name| table::find(name));
@@ -160,7 +163,7 @@ impl Client {
         let consistency = consistency_of(asked.freshness);
         let found = run_with_restarts!(
             work,
-            self.poll_keys(&wait, Some(&ticket), consistency, work).await,
+            check_slots(self.poll_keys(&wait, Some(&ticket), consistency, work).await, &wait),
             self.wait_for_turn(work, None).await
         )?;
         Ok((found.map(|found| found.reply), Vec::new()))

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::taken::{Taken, Writer};
 use crate::{
-    admission::{WorkBudget, run_with_restarts},
+    admission::{WorkQuota, run_with_restarts},
     api::redis::{
         node::{costs::CostClass, wait_queues::Ticket},
         planning::wait::Wait,
@@ -113,7 +113,7 @@ impl SoloPop {
     pub(super) async fn pop_here(
         self: Arc<Self>,
         client: &mut Client,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Vec<Bytes>> {
         let (reach, class) = (Reach::of(&self.keys), CostClass::named(client.role(), b"blmpop"));
         let change: ReadModifyWrite = Box::new(move |txn, _| {
@@ -155,7 +155,7 @@ struct RoutedPop<'a> {
     client: &'a mut Client,
     /// The words that the client has sent.
     command: &'a [Bytes],
-    work: &'a mut WorkBudget,
+    work: &'a mut WorkQuota,
 }
 
 impl Routable for RoutedPop<'_> {

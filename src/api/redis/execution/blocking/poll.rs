@@ -15,7 +15,7 @@ use super::{
     taken::{Taken, Taking, Writer},
 };
 use crate::{
-    admission::{Collection, ITEM_BYTES, WorkBudget, is_large},
+    admission::{Collection, ITEM_BYTES, WorkQuota, is_large},
     api::redis::{
         execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
         node::{costs::CostClass, wait_queues::Ticket},
@@ -137,7 +137,7 @@ impl Client {
         wait: &Wait,
         ticket: Option<&Ticket>,
         consistency: Consistency,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Option<PollResult>> {
         let (take, reply) = match &wait.aim {
             Aim::Take(take, reply) => (take, reply),
@@ -299,7 +299,7 @@ impl Client {
         newer: &StreamRead,
         ticket: Option<&Ticket>,
         consistency: Consistency,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Option<PollResult>> {
         let found = self.values(keys, consistency).await?;
         let is_stream = |value: &Versioned| value.value_type == ValueType::Stream;
@@ -312,7 +312,7 @@ impl Client {
         let is_stream = |one: &Collection| one.value_type() == ValueType::Stream;
         let streams = found.into_iter().map(|(_, stream)| stream.filter(is_stream)).collect();
         let reply =
-            work.run(|| newer.reply(keys, streams)?.map(Reply::within_budget).transpose())?;
+            work.run(|| newer.reply(keys, streams)?.map(Reply::within_quota).transpose())?;
         if let Some(ticket) = ticket {
             ticket.has_looked();
         }
@@ -327,7 +327,7 @@ impl Client {
         command: &[Bytes],
         ticket: Option<&Ticket>,
         consistency: Consistency,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Option<PollResult>> {
         // The first poll always runs the command, which registers the consumer. Later polls first
         // check by a read that more entries are new than older clients wait for.

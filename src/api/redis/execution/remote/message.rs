@@ -332,6 +332,10 @@ mod tests {
         let replies = RemoteReplies {
             replies: vec![":1\r\n".into(), "$-1\r\n".into()],
             messages: vec![message("a", "1"), message("a", "2")],
+            logged: crate::api::redis::session::remote_replies::LoggedMessages::of(
+                7,
+                &[message("b", "3")],
+            ),
             written: vec!["key".into()],
             script_calls: vec![" \"get\"".into()],
             expensive: vec![1],

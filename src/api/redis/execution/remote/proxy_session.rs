@@ -12,7 +12,7 @@ use super::{
     release_0_3,
 };
 use crate::{
-    admission::{Connection, ITEM_BYTES, WorkBudget, is_large, offload, run_with_restarts},
+    admission::{Connection, ITEM_BYTES, WorkQuota, is_large, offload, run_with_restarts},
     api::redis::{
         commands::{databases::CrossDatabaseStep, table},
         node::{Node, costs::CostClass, script_cache::Script},
@@ -39,7 +39,7 @@ pub(crate) async fn run(
     command: RedisCommand,
     caller: Option<WriteNumber>,
     connection: Arc<Connection>,
-    work: &mut WorkBudget,
+    work: &mut WorkQuota,
     ctx: Ctx,
 ) -> Result<RedisAnswer> {
     let RedisCommand {
@@ -64,7 +64,7 @@ pub(crate) async fn run(
     client.written_keys = names_written.then(Vec::new);
     client.script_calls = is_monitored.then(Vec::new);
     let (role, wanted) = (client.role(), wanted.ok_or_else(unknown)?);
-    client.remote_caller = caller.map(|number| Box::new(RemoteCaller::new(number, &wanted)));
+    client.remote_caller = Some(Box::new(RemoteCaller::new(caller, &wanted)));
     // `reply` goes to the client. `words` is an intermediate result for the client's node.
     let (reply, words) = match wanted {
         Wanted::Commands(message) => {
@@ -139,7 +139,7 @@ impl Client {
     async fn run_forwarded(
         &mut self,
         command: RemoteCommand,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Reply> {
         if let RemoteCommand::One(RemoteStep::Replied(reply)) = command {
             return Ok(reply);
@@ -162,7 +162,7 @@ impl Client {
         change: &ReadModifyWrite,
         reach: &Reach,
         class: CostClass,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Reply> {
         let done = run_with_restarts!(
             work,

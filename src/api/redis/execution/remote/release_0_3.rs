@@ -24,7 +24,9 @@ pub(super) fn leader_understands(command: &RemoteCommand) -> bool {
 pub(super) fn encode(command: &RemoteCommand, version: Version) -> Wanted {
     let encode_step = |step: &RemoteStep| {
         let step = match step.clone() {
-            RemoteStep::Words(words) => redis_step::Step::Command(pb::Words { from: 0, words }),
+            RemoteStep::Words(words) => {
+                redis_step::Step::Command(pb::Words { tags: Default::default(), from: 0, words })
+            }
             RemoteStep::Script(Script { text, keys, arguments, only_reads }) => {
                 redis_step::Step::Script(pb::RedisScript { text, keys, arguments, only_reads })
             }

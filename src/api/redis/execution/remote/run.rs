@@ -17,7 +17,7 @@ use super::message::{
     RemoteCommand, RemoteCommands, RemoteReplies, RemoteStep, encode_reply, unknown,
 };
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     api::redis::{
         commands::table,
         execution::{
@@ -28,7 +28,10 @@ use crate::{
         planning::{command::Run, plan::Plan},
         protocol::{databases::database_of_keyspace, reply::Reply},
         scripting::stored_libraries::{self, LibraryVersion},
-        session::caller::{Caller, ReadModifyWrite, ScriptCalls},
+        session::{
+            caller::{Caller, ReadModifyWrite, ScriptCalls},
+            remote_replies::LoggedMessages,
+        },
     },
     context::WriteDeadline,
     error::{Error, Result},
@@ -39,7 +42,7 @@ use crate::{
         Published, QueuedTxn, RoleId, Share, TxnResult,
     },
     shortcuts::Shortcut,
-    state::{DEFAULT_KEYSPACE_NAME, Extent, OptimisticTxn, WriteNumber},
+    state::{DEFAULT_KEYSPACE_NAME, Extent, Messages, OptimisticTxn, WriteNumber},
     threshold,
     time::UnixMillis,
 };
@@ -190,7 +193,7 @@ fn run_all(
             }
             let reply = encode_reply(reply, all.version);
             let more = reply.len()
-                + published_bytes(&messages)
+                + Published::bytes_of(&messages)
                 + calls.iter().map(Bytes::len).sum::<usize>();
             if MAX_REPLY_BYTES.reached_if(bytes + more > MAX_REPLY_BYTES.get()) {
                 return Err(Refusal::Fallback);
@@ -228,6 +231,14 @@ fn run_all(
             break;
         }
     }
+    // Messages that depend on no key need no commit. They go the way of PUBLISH.
+    if !answer.messages.is_empty()
+        && optimistic.uses_keys()
+        && let Some(source) = node.cluster.log_source()
+    {
+        answer.logged = LoggedMessages::of(source, &answer.messages);
+        optimistic.publish(Messages::Logged(std::mem::take(&mut answer.messages)));
+    }
     service::TxnOutcome::Done(answer.encode())
 }
 
@@ -246,10 +257,6 @@ fn wake_blocked(
 
 /// The reply, the messages, and the commands that scripts have called.
 type Done = (Reply, Vec<Published>, Vec<Bytes>);
-
-fn published_bytes(messages: &[Published]) -> usize {
-    messages.iter().map(|one| one.channel.len() + one.message.len()).sum()
-}
 
 /// Runs one command of the message `all` on the batch's snapshot, and checks its permissions.
 fn run_one(
@@ -292,7 +299,7 @@ fn run_one(
     if let Some((_, reach)) = &reach {
         checked = checked.within(reach);
     }
-    let reply = WorkBudget::default().run(|| plan.run(&mut checked, &mut caller));
+    let reply = WorkQuota::default().run(|| plan.run(&mut checked, &mut caller));
     // A read of a range must see one partition, but the batch's snapshot has many.
     if aborted.is_some() || reach.is_some() && !optimistic.is_complete() {
         return Err(Refusal::Fallback);

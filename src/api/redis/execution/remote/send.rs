@@ -1,5 +1,28 @@
 //! The side of the client's node: sends commands to the leader's batch, or to a proxy session on
 //! another shard.
+//!
+//! # The way of an EVAL to another shard
+//! 1. `connection::dispatch` chooses the route, and queues the script for the leader's batch.
+//!    Earlier plain commands of the connection finish first.
+//! 2. `run_batched` encodes the queue with the client's role, one message for each owner. A long
+//!    script travels as its SHA-1. If the leader lacks the text, the message is sent again with it.
+//! 3. `service::routing` finds the keyspace's shard, numbers the call, and tries the shard's nodes,
+//!    the leader first.
+//! 4. There, `service::answering` takes the call. A follower forwards it to its leader, where
+//!    `raft` passes it to a callback that `server` has registered.
+//! 5. `run` decodes the message, and queues it for the keyspace's next batch (`service::txn`). The
+//!    script runs on the batch's snapshot, and each key is checked against the role.
+//! 6. The leader proposes the read set, the writes and the replies as one command. If the read set
+//!    has changed, the batch runs again. If apply rejects the batch, each transaction gets a batch
+//!    of its own.
+//! 7. The reply returns. If it is lost, `service::routing::lost_replies` asks the shard's members
+//!    for it.
+//!
+//! A script that is read-only or has large arguments runs solo instead, and so does one that the
+//! batch hands back. `transact_anywhere` then sends it with its text and the client's settings to a
+//! proxy session on the owner. That session offers a script that may write to a batch once more,
+//! and otherwise runs it on a snapshot of its own. If the reply needs more memory than this node
+//! has offered, nothing is applied, and the script runs again with a larger permit.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -11,7 +34,7 @@ use super::{
     run::run_here,
 };
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     api::redis::{
         commands::table,
         execution::{
@@ -98,7 +121,7 @@ impl Client {
             Ok((classes, this.send(partition, message).await?))
         };
         let sent: Vec<Result<_>> = join_all(pieces.into_iter().map(send)).await;
-        let mut messages = Vec::new();
+        let (mut messages, mut commits) = (Vec::new(), Vec::new());
         // Record each result: costs, metrics, written keys, and Pub/Sub messages of scripts.
         let mut note = |(classes, result): (Vec<CostClass>, TxnResult)| {
             let mut replies = RemoteReplies::decode(&result.answer);
@@ -111,9 +134,15 @@ impl Client {
             }
             self.committed(result.revision, &replies.script_calls, &replies.written);
             messages.append(&mut replies.messages);
+            if !replies.logged.channels.is_empty() {
+                commits.push((std::mem::take(&mut replies.logged), result.revision));
+            }
             replies
         };
         let replies = sent.into_iter().map(|one| one.map(&mut note)).collect();
+        for (logged, revision) in commits {
+            self.await_messages(&logged, revision).await;
+        }
         self.publish_all(messages).await;
         replies
     }
@@ -153,7 +182,7 @@ impl Client {
     async fn send(&self, partition: u8, message: RemoteCommands) -> Result<TxnResult> {
         let (frontend, ctx) = (&self.node.frontend, self.ctx());
         frontend.check_keyspace(&self.keyspace, ctx).await?;
-        let caller = self.remote_caller.as_ref().map(|caller| caller.number);
+        let caller = self.caller_number();
         if !message.commands.iter().any(RemoteCommand::publishes) {
             // Whether the message needs a newer leader than one of release 0.3.
             let is_checked = !message.commands.iter().all(release_0_3::leader_understands);
@@ -180,7 +209,7 @@ impl Client {
         change: &ReadModifyWrite,
         origin: &Origin<'_>,
         writes: bool,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Reply> {
         let (reach, class) = match origin {
             Origin::Command(words) => (reach_of(words), CostClass::of(self.role(), words)),
@@ -201,7 +230,7 @@ impl Client {
         owner: Owner,
         origin: &Origin<'_>,
         writes: bool,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Option<Reply>> {
         self.node.metrics.redis.routed(RedisRoute::Proxy, 1);
         let mut command = origin.clone().into_remote();
@@ -238,7 +267,7 @@ pub(super) struct SoloTxn<'a> {
     pub(super) writes: bool,
     pub(super) reach: &'a Reach,
     pub(super) class: CostClass,
-    pub(super) work: &'a mut WorkBudget,
+    pub(super) work: &'a mut WorkQuota,
 }
 
 impl Routable for SoloTxn<'_> {

@@ -15,7 +15,7 @@ use super::{
     send::SoloTxn,
 };
 use crate::{
-    admission::WorkBudget,
+    admission::WorkQuota,
     api::redis::{
         commands::keys::{MAX_KEYS_BYTES, TOO_MANY_KEYS, partitions_of},
         node::{costs::CostClass, topology::Port},
@@ -58,7 +58,7 @@ impl Client {
         words: &[Bytes],
         change: &ReadModifyWrite,
         origin: &Origin<'_>,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Reply> {
         let mut all = PartitionSet::ALL;
         match self.node.frontend.partition_map(&self.keyspace) {
@@ -95,7 +95,7 @@ impl Client {
         &mut self,
         words: &[Bytes],
         partitions: PartitionSet,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Words> {
         let (frontend, keyspace) = (Arc::clone(&self.node.frontend), self.keyspace.clone());
         let mut joined = JoinedReplies { client: self, words, work, found: Vec::new(), bytes: 0 };
@@ -110,7 +110,7 @@ impl Client {
         &mut self,
         words: &[Bytes],
         mut left: PartitionSet,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Result<Reply, Reply>> {
         while let Some(any) = left.iter().nth(rand::random_range(0..left.len().max(1))) {
             let piece = self.node.frontend.piece_with(&self.keyspace, left, any);
@@ -129,7 +129,7 @@ impl Client {
         &mut self,
         words: &[Bytes],
         all: PartitionSet,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Result<Reply, Reply>> {
         let mut cursor = ScanCursor(cursor_in(&words[1]).unwrap_or(0));
         let (mut left, mut words) =
@@ -168,7 +168,7 @@ impl Client {
         &mut self,
         words: &[Bytes],
         piece: PartitionSet,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Words> {
         run_anywhere(PieceSurvey { client: self, words, piece, work }).await
     }
@@ -178,7 +178,7 @@ impl Client {
         &mut self,
         words: &[Bytes],
         piece: PartitionSet,
-        work: &mut WorkBudget,
+        work: &mut WorkQuota,
     ) -> Result<Words> {
         let step = resolved_step(&RemoteStep::Words(words.to_vec())).ok_or_else(unknown)?;
         let Plan::Optimistic(change) = step.plan() else { return Err(unknown()) };
@@ -193,7 +193,7 @@ struct PieceSurvey<'a> {
     client: &'a mut Client,
     words: &'a [Bytes],
     piece: PartitionSet,
-    work: &'a mut WorkBudget,
+    work: &'a mut WorkQuota,
 }
 
 impl Routable for PieceSurvey<'_> {
@@ -215,7 +215,7 @@ impl Routable for PieceSurvey<'_> {
 struct JoinedReplies<'a> {
     client: &'a mut Client,
     words: &'a [Bytes],
-    work: &'a mut WorkBudget,
+    work: &'a mut WorkQuota,
     found: Vec<Bytes>,
     /// The memory of a reply with all that was found.
     bytes: usize,

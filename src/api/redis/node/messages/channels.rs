@@ -1,8 +1,9 @@
 //! Pub/Sub and MONITOR: which clients of this node have subscribed to what.
 //!
 //! # Purpose
-//! [`Channels`] delivers messages to the subscribers on this node. They come from clients of this
-//! node, from other members, and from the [notifications](super::notifications) of changed keys.
+//! [`Channels`] delivers messages to the subscribers on this node. They come from the
+//! [service](crate::service::Messaging), and from the [notifications](super::notifications) of
+//! changed keys.
 //!
 //! # Invariants
 //! - All subscribers get the messages of this node in the same order.
@@ -49,8 +50,7 @@ const SUBSCRIPTION_BYTES: usize = 256;
 /// The most pauses of a publisher before one message, while the node sends a backlog.
 const MAX_PAUSES: usize = 50;
 const PAUSE: Duration = Duration::from_millis(1);
-/// The most pauses for all messages of a transaction, or of a call of another member. That member
-/// must not take this node for stalled.
+/// The most pauses for all messages of a call. Its sender must not take this node for stalled.
 const MAX_BURST_PAUSES: usize = 250;
 /// A message refunds one pause of its burst for each multiple of this size.
 const BYTES_PER_PAUSE: usize = 8 * 1024;
@@ -133,9 +133,9 @@ impl<'a> Notice<'a> {
     }
 }
 
-/// Counts the pauses for the messages of one command or call.
+/// Counts the pauses for the messages of one call.
 #[derive(Default)]
-pub(crate) struct BurstPauses(usize);
+struct BurstPauses(usize);
 
 /// The subscriptions of all clients of this node.
 pub(crate) struct Channels {
@@ -360,33 +360,40 @@ impl Channels {
 
     /// Delivers a message once the node has sent the backlog of its subscribers. Queueing is faster
     /// than sending, so a burst would otherwise overflow the inboxes of prompt subscribers.
-    pub(crate) async fn deliver_paced(
-        &self,
-        published: &Published,
-        pauses: &mut BurstPauses,
-    ) -> usize {
+    async fn deliver_paced(&self, published: &Published, pauses: &mut BurstPauses) {
         let notice = Notice::published(published);
         pauses.0 = pauses.0.saturating_sub(published.message.len() / BYTES_PER_PAUSE);
-        let is_awaited =
-            |all: &Subscribers| is_draining(all) || all.values().any(|inbox| inbox.has_grace());
         let bytes = self.topics.lock().bytes_of_work(&published.channel);
         if pacing::is_over(1 + bytes / 1024) {
             yield_now().await;
         }
         let has_backlog = |topics: &Topics| {
-            offload(bytes, || topics.matching(&notice).any(|(_, all)| is_awaited(all)))
+            offload(bytes, || topics.matching(&notice).any(|(_, all)| is_draining(all)))
         };
         self.pace(pauses, has_backlog).await;
-        self.deliver(&notice)
+        self.deliver(&notice);
     }
 
-    /// The same for the messages in a call of another member.
+    /// The same for the messages in a call.
     pub(crate) async fn deliver_relayed(self: Arc<Self>, messages: Vec<Published>) {
         let mut pauses = BurstPauses::default();
         for Published { channel, message } in messages {
-            // Both share a buffer with the whole call, and a subscriber may be slow.
-            self.deliver_paced(&Published::copied(&channel, &message), &mut pauses).await;
+            if self.has_subscribers([&channel]) {
+                // A slow subscriber must not retain the buffer of the whole call.
+                let published = match message.len() < BACKLOG_BYTES {
+                    true => Published::copied(&channel, &message),
+                    false => Published { channel, message },
+                };
+                self.deliver_paced(&published, &mut pauses).await;
+            }
         }
+    }
+
+    /// Whether a client of this node may have subscribed to one of these channels.
+    pub(crate) fn has_subscribers<'a>(&self, names: impl IntoIterator<Item = &'a Bytes>) -> bool {
+        let topics = self.topics.lock();
+        topics.pattern_subscribers > 0
+            || names.into_iter().any(|name| topics.channels.contains_key(name))
     }
 
     /// Waits while the node sends a backlog to the subscribers of notifications.
@@ -664,12 +671,23 @@ mod tests {
         for _ in 0..100 {
             assert_eq!(publish(&channels, "news", BYTES), 2);
             assert_eq!(fast.inbox.take(usize::MAX).len(), 1);
-            assert!(channels.unread.held() < 10 * BYTES);
+            assert!(channels.unread.held() < 34 * BYTES);
         }
         assert!(slow.inbox.take(usize::MAX).is_empty(), "its connection ends");
         assert_eq!(channels.unread.held(), 0);
         drop((slow, fast));
         assert_eq!(channels.count(), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_subscriber_that_does_not_read_delays_no_channel() {
+        let (channels, begun) = (channels(usize::MAX), tokio::time::Instant::now());
+        let _stalled = subscriber(&channels, 1, Kind::Channel, b"flood");
+        let other = subscriber(&channels, 2, Kind::Channel, b"news");
+        let mut messages = vec![Published::copied(b"flood", &[0; 500_000]); 100];
+        messages.push(Published::copied(b"news", b"hello"));
+        channels.deliver_relayed(messages).await;
+        assert_eq!((other.inbox.take(usize::MAX).len(), begun.elapsed()), (1, Duration::ZERO));
     }
 
     #[test]

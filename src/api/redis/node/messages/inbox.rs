@@ -1,9 +1,9 @@
 //! The messages that wait for a subscriber.
 //!
 //! # Invariants
-//! - A publisher waits for the node to send a backlog, but only once and briefly for a subscriber
-//!   that has stopped reading. A subscriber that leaves too much unread loses its connection, as in
-//!   Redis. So it knows that it has missed something.
+//! - All channels wait while the node sends a backlog to a subscriber that reads, but not for one
+//!   that has stopped. A subscriber that leaves too much unread loses its connection, as in Redis.
+//!   So it knows that it has missed something.
 //! - Each message is in memory once, for all its subscribers, and counts as unread until the last
 //!   of them has taken it.
 
@@ -27,17 +27,17 @@ use crate::{
     state::MAX_VALUE_BYTES,
 };
 
-/// The most bytes of messages that wait for one subscriber. A single message always fits.
-const MAX_UNREAD_BYTES: usize = 8 * 1024 * 1024;
+/// The most bytes of messages that wait for one subscriber, as in Redis. That absorbs a burst while
+/// a prompt client is not scheduled. A single message always fits.
+const MAX_UNREAD_BYTES: usize = 32 * 1024 * 1024;
 /// The limit grows by this many times the size of the largest message above 2 MiB.
 const LARGE_MESSAGES: usize = 3;
 /// Above this many unread bytes, a subscriber has a backlog.
 pub(super) const BACKLOG_BYTES: usize = 1024 * 1024;
 /// How long a connection may take to send the messages that it has taken.
 const SEND_TIME: Duration = Duration::from_millis(20);
-/// How long publishers wait for a subscriber whose inbox has become half full. A transaction would
-/// fill the rest within microseconds, and even a prompt client is sometimes not scheduled.
-const GRACE_TIME: Duration = Duration::from_millis(500);
+/// The same once a quarter of its limit is unread.
+const SLOW_SEND_TIME: Duration = Duration::from_millis(100);
 
 /// Bytes that count as unread until this is dropped.
 struct Unread {
@@ -145,8 +145,6 @@ struct UnreadMessages {
     is_awaited: bool,
     /// When the connection last took messages.
     taken_at: Option<Instant>,
-    /// When the present backlog reached half of the limit.
-    half_full_at: Option<Instant>,
     /// Whether the connection ends, and takes no more messages.
     is_closed: bool,
 }
@@ -160,7 +158,6 @@ impl Inbox {
             bytes: 0,
             is_awaited: false,
             taken_at: None,
-            half_full_at: None,
             is_closed: false,
         };
         let (waiting, hears_one_shard) = (Mutex::new(waiting), AtomicBool::new(false));
@@ -186,14 +183,9 @@ impl Inbox {
     /// Whether the subscriber has a backlog that waits for the node, rather than for the client.
     pub(super) fn is_draining(&self) -> bool {
         let waiting = self.waiting.lock();
+        let time = if waiting.bytes > MAX_UNREAD_BYTES / 4 { SLOW_SEND_TIME } else { SEND_TIME };
         waiting.bytes > BACKLOG_BYTES
-            && (waiting.is_awaited || waiting.taken_at.is_some_and(|at| at.elapsed() < SEND_TIME))
-    }
-
-    /// Whether the subscriber still has time to read a large backlog.
-    pub(super) fn has_grace(&self) -> bool {
-        let waiting = self.waiting.lock();
-        !waiting.is_closed && waiting.half_full_at.is_some_and(|at| at.elapsed() < GRACE_TIME)
+            && (waiting.is_awaited || waiting.taken_at.is_some_and(|at| at.elapsed() < time))
     }
 
     /// Adds a delivery with these [bytes](Delivery::bytes).
@@ -206,9 +198,6 @@ impl Inbox {
         waiting.largest = if waiting.bytes == 0 { large } else { waiting.largest.max(large) };
         waiting.bytes += bytes;
         waiting.messages.push(delivery);
-        if waiting.bytes > MAX_UNREAD_BYTES / 2 {
-            waiting.half_full_at.get_or_insert_with(Instant::now);
-        }
         let is_full = waiting.bytes > MAX_UNREAD_BYTES + LARGE_MESSAGES * waiting.largest;
         drop(waiting);
         if is_full {
@@ -251,9 +240,6 @@ impl Inbox {
             taken.extend(waiting.messages.pop());
         }
         waiting.bytes -= bytes;
-        if waiting.bytes <= BACKLOG_BYTES {
-            waiting.half_full_at = None;
-        }
         if bytes > 0 {
             waiting.taken_at = Some(Instant::now());
         }

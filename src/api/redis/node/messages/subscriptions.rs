@@ -190,7 +190,7 @@ impl Subscriptions {
         }
         let told = others.get_mut(&from).filter(|told| (told.start, told.last) == (start, after));
         let Some(told) = told else { return Some(0) };
-        for topic in topics.chunks_exact(3) {
+        for topic in topics.as_chunks::<3>().0 {
             let count = number(&topic[2]).and_then(|count| usize::try_from(count).ok())?;
             told.set(&topic[0], &topic[1], count);
         }

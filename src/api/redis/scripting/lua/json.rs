@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use mlua::{Lua, Table, Value};
 
 use super::{
-    limits::{NO_MEMORY, text_of, within_budget},
+    limits::{NO_MEMORY, text_of, within_quota},
     number::{self, number_of},
 };
 
@@ -15,7 +15,7 @@ use super::{
 const MAX_DEPTH: usize = 1000;
 /// An array with a higher index than this may have at most as many gaps as values.
 const SAFE_INDEX: usize = 10;
-/// Escaping or reading this many bytes of a string counts as one step of the request's budget.
+/// Escaping or reading this many bytes of a string counts as one step of the request's quota.
 const STEP_BYTES: usize = 64;
 
 /// The JSON of a value, with at most `room` bytes.
@@ -94,7 +94,7 @@ enum Key {
 
 /// Writes a value, or the beginning of a table.
 fn write(value: &Value, text: &mut Vec<u8>, open: &mut Vec<Open>) -> Result<(), String> {
-    within_budget(1 + value.as_string().map_or(0, |text| text.as_bytes().len() / STEP_BYTES))?;
+    within_quota(1 + value.as_string().map_or(0, |text| text.as_bytes().len() / STEP_BYTES))?;
     match value {
         Value::Nil => text.extend(b"null"),
         value if value.is_null() => text.extend(b"null"),
@@ -121,7 +121,7 @@ fn rest(table: &Table) -> Result<Rest, String> {
     let (mut keys, mut highest, mut is_array) = (Vec::new(), 0, true);
     for pair in table.pairs::<Value, Value>() {
         let (key, _) = pair.map_err(|error| text_of(&error))?;
-        within_budget(1 + key.as_string().map_or(0, |name| name.as_bytes().len() / STEP_BYTES))?;
+        within_quota(1 + key.as_string().map_or(0, |name| name.as_bytes().len() / STEP_BYTES))?;
         let number = number_of(&key);
         match number {
             Some(index) if index >= 1.0 && index.fract() == 0.0 => {
@@ -174,12 +174,12 @@ fn quote(value: &[u8], text: &mut Vec<u8>) {
 /// # Errors
 /// The error message of cjson.
 pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
-    within_budget(text.len() / STEP_BYTES)?;
+    within_quota(text.len() / STEP_BYTES)?;
     let mut tokens = Tokens { text, at: 0 };
     let mut open: Vec<(Table, Destination)> = Vec::new();
     let mut token = tokens.next(lua);
     loop {
-        within_budget(1)?;
+        within_quota(1)?;
         // A value, or the beginning or the end of a table.
         let value = match token {
             Lexeme { kind: Token::Value(value, _), .. } => value,

@@ -8,7 +8,7 @@ use std::str::Bytes as Letters;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::{
-    limits::{MAX_MEMORY, NO_MEMORY, at_call, text_of, within_budget},
+    limits::{MAX_MEMORY, NO_MEMORY, at_call, text_of, within_quota},
     number::{as_number, number_of},
 };
 
@@ -98,7 +98,7 @@ impl<'a> Layout<'a> {
     /// and alignment that precede the item.
     fn next(&mut self, at: usize) -> Result<Option<LayoutItem>, String> {
         while let Some(letter) = self.letters.next() {
-            within_budget(1)?;
+            within_quota(1)?;
             let size = match letter {
                 b'b' | b'B' | b'x' => 1,
                 b'h' | b'H' => 2,

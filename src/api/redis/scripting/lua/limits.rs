@@ -4,7 +4,7 @@ use std::{fmt::Display, time::Duration};
 
 use mlua::{Error, Lua};
 
-use crate::{admission::budget, api::redis::protocol::reply::Reply};
+use crate::{admission::quota, api::redis::protocol::reply::Reply};
 
 /// The processor time that a script may take. Others go on meanwhile.
 pub(super) const MAX_TIME: Duration = Duration::from_secs(2);
@@ -25,10 +25,10 @@ pub(super) const OVER: &str = "the script is over";
 /// Lua's message for a failed allocation.
 pub(super) const NO_MEMORY: &str = "not enough memory";
 
-/// Counts the work of a Rust function that a script has called against the request's budget. Once
-/// the budget is exhausted, the script ends, even if it catches the error.
-pub(super) fn within_budget(steps: usize) -> Result<(), String> {
-    budget::step(steps).map_err(|_| OVER.into())
+/// Counts the work of a Rust function that a script has called against the request's quota. Once
+/// the quota is exhausted, the script ends, even if it catches the error.
+pub(super) fn within_quota(steps: usize) -> Result<(), String> {
+    quota::step(steps).map_err(|_| OVER.into())
 }
 
 /// The reply when Lua itself fails, usually because the script needs too much memory.
@@ -73,7 +73,8 @@ pub(super) fn at_call(lua: &Lua, why: impl Display) -> Error {
     let place = |level| {
         lua.inspect_stack(level, |call| {
             let source = call.source().short_src?.into_owned();
-            Some(format!("{source}:{}: ", call.current_line()?)).filter(|_| source != PRELUDE_NAME)
+            let line = call.current_line()?;
+            (source != PRELUDE_NAME).then(|| format!("{source}:{line}: "))
         })?
     };
     Error::runtime(format!("{}{why}", (1..4).find_map(place).unwrap_or_default()))

@@ -4,7 +4,7 @@ use mlua::{Lua, Table, Value};
 use rmp::{Marker, decode, encode};
 
 use super::{
-    limits::{NO_MEMORY, text_of, within_budget},
+    limits::{NO_MEMORY, text_of, within_quota},
     number::number_of,
 };
 
@@ -19,7 +19,7 @@ pub(super) fn pack(value: &Value, bytes: &mut Vec<u8>, room: usize) -> Result<()
 }
 
 fn write(value: &Value, bytes: &mut Vec<u8>, room: usize, depth: usize) -> Result<(), String> {
-    within_budget(1)?;
+    within_quota(1)?;
     if bytes.len() > room {
         return Err(NO_MEMORY.into());
     }
@@ -69,7 +69,7 @@ fn write_table(
     let pairs = || table.pairs::<Value, Value>();
     let (mut count, mut highest) = (0_usize, Some(0.0_f64));
     for pair in pairs() {
-        within_budget(1)?;
+        within_quota(1)?;
         let (key, _) = pair.map_err(|error| text_of(&error))?;
         let index = number_of(&key).filter(|index| *index >= 1.0 && index.fract() == 0.0);
         highest = highest.zip(index).map(|(highest, index)| highest.max(index));
@@ -99,7 +99,7 @@ pub(super) fn unpack(lua: &Lua, bytes: &mut &[u8]) -> Result<Value, String> {
 }
 
 fn read(lua: &Lua, bytes: &mut &[u8], depth: usize) -> Result<Value, String> {
-    within_budget(1)?;
+    within_quota(1)?;
     let marker = decode::read_marker(bytes).map_err(|_| missing())?;
     Ok(match marker {
         Marker::Null => Value::Nil,

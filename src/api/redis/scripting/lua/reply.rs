@@ -4,12 +4,12 @@ use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
 use super::{
-    limits::{broken, late, within_budget},
+    limits::{broken, late, within_quota},
     number::number_of,
     state::State,
 };
 use crate::{
-    admission::budget::STEP_BYTES,
+    admission::quota::STEP_BYTES,
     api::redis::{
         protocol::reply::{Reply, Version, in_arrays},
         values::scores,
@@ -22,7 +22,7 @@ const MAX_DEPTH: usize = 64;
 /// The value of a reply, in the version of the protocol that the script has chosen.
 pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Result<Value> {
     let bytes = if let Reply::Bulk(value) = &reply { value.len() } else { 0 };
-    within_budget(1 + bytes / STEP_BYTES).map_err(Error::runtime)?;
+    within_quota(1 + bytes / STEP_BYTES).map_err(Error::runtime)?;
     let is_three = version == Version::Three;
     let value = |reply| from_reply(lua, reply, version);
     let table = |name: &str, value: Value| {
@@ -103,7 +103,7 @@ struct Returned {
 impl Returned {
     /// Counts the bytes of a part before they are copied.
     fn spend(&mut self, bytes: usize) -> Result<(), Reply> {
-        within_budget(1 + bytes / STEP_BYTES).map_err(|_| late())?;
+        within_quota(1 + bytes / STEP_BYTES).map_err(|_| late())?;
         let left = self.room.checked_sub(bytes);
         self.room = left.ok_or_else(|| broken(Error::MemoryError(String::new())))?;
         Ok(())
@@ -184,10 +184,10 @@ impl Returned {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::WorkBudget;
+    use crate::admission::WorkQuota;
 
     #[test]
-    fn a_reply_that_repeats_its_parts_ends_with_the_budget_or_at_its_limit() {
+    fn a_reply_that_repeats_its_parts_ends_with_the_quota_or_at_its_limit() {
         let (lua, state) = (Lua::new(), State::default());
         let repeated = |part: &str| -> Value {
             let text = format!(
@@ -196,7 +196,7 @@ mod tests {
             );
             lua.load(text).eval().unwrap()
         };
-        let mut work = WorkBudget::default();
+        let mut work = WorkQuota::default();
         assert!(work.run(|| assert_eq!(to_reply(&repeated("{}"), &state), Err(late()))).is_err());
         let verbatim = "{verbatim_string = {format = 'txt', string = s}}";
         for part in ["s", "{ok = s}", "{err = s}", "{big_number = s}", verbatim] {

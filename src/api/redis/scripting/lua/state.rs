@@ -1,7 +1,7 @@
 //! The state of a running script, which enforces its limits of time and memory.
 //!
 //! A Lua hook runs a *checkpoint* at regular intervals: it collects garbage if memory gets short,
-//! and ends the script if the request's budget is exhausted.
+//! and ends the script if the request's quota is exhausted.
 
 use std::{
     ops::Deref,
@@ -20,7 +20,7 @@ use super::{
     random::Generator,
 };
 use crate::{
-    admission::{ThreadTime, budget},
+    admission::{ThreadTime, quota},
     api::redis::protocol::reply::Version,
     state::MAX_VALUE_BYTES,
 };
@@ -92,8 +92,7 @@ impl State {
     /// Fails if the script must end, and from then on always does. Never fails while the sandbox
     /// runs its own code.
     pub(super) fn check(&self) -> mlua::Result<()> {
-        if !self.is_running.load(Relaxed) || !self.is_over.load(Relaxed) && budget::check().is_ok()
-        {
+        if !self.is_running.load(Relaxed) || !self.is_over.load(Relaxed) && quota::check().is_ok() {
             return Ok(());
         }
         self.is_over.store(true, Relaxed);
@@ -131,7 +130,7 @@ impl State {
     /// argument or from a command.
     pub(super) fn make_room_for(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
         if bytes > MAX_VALUE_BYTES {
-            budget::reserve(bytes).map_err(|_| Error::runtime(OVER))?;
+            quota::reserve(bytes).map_err(|_| Error::runtime(OVER))?;
             self.largest.fetch_max(bytes, Relaxed);
             lua.set_memory_limit(self.most_memory())?;
         }

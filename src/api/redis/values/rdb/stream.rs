@@ -13,7 +13,7 @@ use super::{
     packed::{Listpack, is_ambiguous, listpack},
 };
 use crate::{
-    admission::budget,
+    admission::quota,
     state::{EntryId, Pending, Removed, StreamMetadata, compare_marks, fields_of_entry},
 };
 
@@ -317,9 +317,9 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
         skip_producers(reader)?;
     }
     // Sort the marks, and refuse duplicates.
-    budget::sort_by(&mut marks, Bytes::len, |one, other| compare_marks(one, other)).ok()?;
+    quota::sort_by(&mut marks, Bytes::len, |one, other| compare_marks(one, other)).ok()?;
     for pair in marks.windows(2) {
-        budget::step(1 + pair[0].len() / budget::STEP_BYTES).ok()?;
+        quota::step(1 + pair[0].len() / quota::STEP_BYTES).ok()?;
         compare_marks(&pair[0], &pair[1]).is_lt().then_some(())?;
     }
     marks.extend(entries);

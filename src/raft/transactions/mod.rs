@@ -1,0 +1,7 @@
+//! What apply keeps for writes and transactions in flight: their outcomes, locks and messages.
+
+pub(super) mod committed_messages;
+pub(super) mod kept_outcomes;
+pub(super) mod key_locks;
+pub(super) mod leader_runs;
+pub(super) mod own_writes;
