@@ -10,6 +10,9 @@ import (
 // leastCleanup lets a clean-up outlast an election, however short the client's timeout is.
 const leastCleanup = 10 * time.Second
 
+// maxInFlight is the most requests that one call has in flight.
+const maxInFlight = 128
+
 var errClosed = errors.New("the client is closed")
 
 // background tracks the work that outlives a call, such as the release of a lock, so that Close can
@@ -58,6 +61,24 @@ func (b *background) start(ctx context.Context, task func(context.Context)) <-ch
 		task(ctx)
 	}()
 	return done
+}
+
+// startAll is like start, for a window of tasks at a time. Each task has a timeout of its own.
+func (b *background) startAll(ctx context.Context, tasks []func(context.Context)) <-chan struct{} {
+	if len(tasks) == 1 {
+		return b.start(ctx, tasks[0])
+	}
+	return b.start(ctx, func(context.Context) {
+		var lanes sync.WaitGroup
+		for lane := range min(len(tasks), maxInFlight) {
+			lanes.Go(func() {
+				for index := lane; index < len(tasks); index += maxInFlight {
+					<-b.start(ctx, tasks[index])
+				}
+			})
+		}
+		lanes.Wait()
+	})
 }
 
 // untilClose returns a context that Close ends too. Close then waits for the call of finish.

@@ -154,8 +154,10 @@ func (c *channel) dial(ctx context.Context, endpoint string) (net.Conn, error) {
 		c.mutex.Unlock()
 
 		var conn net.Conn
+		begun := time.Now()
 		if conn, err = c.credentials.dial(ctx, address, port); err == nil {
 			opened := &socket{Conn: conn, endpoint: endpoint, opened: time.Now()}
+			opened.dialing = opened.opened.Sub(begun)
 			c.mutex.Lock()
 			c.sockets[endpoint] = opened
 			c.mutex.Unlock()
@@ -175,7 +177,7 @@ func (c *channel) replaceIfSilent(socket *socket, sent time.Time) {
 		return
 	}
 	received := socket.received.Load()
-	time.AfterFunc(leastSilence-min(time.Since(sent), socket.silence()), func() {
+	time.AfterFunc(socket.patience()-min(time.Since(sent), socket.silence()), func() {
 		if socket.received.Load() == received {
 			c.replace(socket, "the node does not reply")
 		}
@@ -194,7 +196,7 @@ func (c *channel) replaceUnready() {
 		sockets := slices.Collect(maps.Values(c.sockets))
 		c.mutex.Unlock()
 		for _, socket := range sockets {
-			if time.Since(socket.opened) > connectTimeout || socket.silence() > leastSilence {
+			if time.Since(socket.opened) > connectTimeout || socket.silence() > socket.patience() {
 				c.replace(socket, "no node is ready")
 			}
 		}

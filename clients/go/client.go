@@ -71,10 +71,14 @@ type shared struct {
 	// concurrent calls, and waiters must not block the write that they wait for.
 	waits *pool
 	// local carries the reads that a node without a quorum can serve too.
-	local         *pool
-	sessions      *sessions
-	background    *background
-	leaseRequests leaseRequests
+	local      *pool
+	placement  *placement
+	sessions   *shardSessions
+	background *background
+	breaker    *breaker
+	flights    flights
+	counters   loadCounters
+	near       nearCaches
 }
 
 // Connect returns a client with the settings of the environment variables: see [Config].
@@ -120,8 +124,10 @@ func (config Config) ConnectWith(options ...grpc.DialOption) (*Client, error) {
 	}
 	state.waits, state.local = newPool(opener(readyNodes)), newPool(opener(allNodes))
 	state.background = newBackground(state.timeout)
-	state.leaseRequests.latest = map[fillKey]*leaseRequest{}
-	state.sessions = newSessions(state.calls, config.SessionIdle)
+	state.placement = newPlacement(state.calls)
+	state.sessions = &shardSessions{placement: state.placement, idle: config.SessionIdle}
+	state.breaker = &breaker{placement: state.placement, checked: map[uint32]time.Time{}}
+	state.flights.all = map[fillKey]*flight{}
 	keyspace := cmp.Or(config.Keyspace, os.Getenv("LARDER_KEYSPACE"))
 	return (&Client{shared: state}).Keyspace(keyspace), nil
 }
@@ -171,7 +177,10 @@ func write[Request, Response any](
 	session **pb.Session,
 ) (response Response, err error) {
 	once := call{channel: c.calls, deadline: c.deadline(ctx), isWrite: true}
-	err = c.sessions.run(ctx, once.deadline, func(number *pb.Session) (resend, error) {
+	keys := writtenKeys(request)
+	defer c.wrote(keys...)
+	sessions := c.sessions.of(ctx, once.deadline, c.keyspaceName(), keys)
+	err = sessions.run(ctx, once.deadline, func(number *pb.Session) (resend, error) {
 		*session = number
 		response, err = invoke(ctx, once, method, request)
 		return nil, err

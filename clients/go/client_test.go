@@ -283,3 +283,12 @@ func TestAClientCertificateAuthenticates(t *testing.T) {
 	refused(t, errorOf(incrementWith("ca.crt")), larder.Reason("UNAUTHENTICATED"))
 	equal(t, must(incrementWith("ca.crt", "tls.crt", "tls.key")), int64(1))
 }
+
+func TestAWriteTakesOneCondition(t *testing.T) {
+	t.Parallel()
+	ctx, client := t.Context(), connect(t, larder.Config{})
+	for _, other := range []larder.SetOption{larder.IfPresent, larder.IfVersion(7)} {
+		_, err := client.Set(ctx, t.Name(), nil, larder.IfAbsent, other)
+		refused(t, err, larder.ErrInvalid)
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -28,6 +29,8 @@ type credentials struct {
 type headers struct {
 	values map[string]string
 	loaded time.Time
+	// changed is when this token was first loaded.
+	changed time.Time
 }
 
 // loadCredentials reads all files once, so that a wrong setting fails in Connect.
@@ -45,7 +48,8 @@ func loadCredentials(config Config) (*credentials, error) {
 
 // firstToken returns the first token in the text of a token file, which may have comments.
 func firstToken(text string) string {
-	for line := range strings.Lines(strings.TrimPrefix(text, "\ufeff")) {
+	text = strings.ReplaceAll(strings.TrimPrefix(text, "\ufeff"), "\r", "\n")
+	for line := range strings.Lines(text) {
 		words := strings.Fields(line)
 		if len(words) > 0 && !strings.ContainsAny(words[0][:1], "#;") &&
 			!strings.HasPrefix(words[0], "//") {
@@ -79,8 +83,17 @@ func (c *credentials) loadHeaders() error {
 	if token != "" {
 		values["authorization"] = "Bearer " + token
 	}
-	c.headers.Store(&headers{values, time.Now()})
+	next := &headers{values, time.Now(), time.Now()}
+	if last := c.headers.Load(); last != nil && maps.Equal(last.values, values) {
+		next.changed = last.changed
+	}
+	c.headers.Store(next)
 	return nil
+}
+
+// hasRotatedSince reads the token again, and reports whether it is another one than at that time.
+func (c *credentials) hasRotatedSince(then time.Time) bool {
+	return c.loadHeaders() == nil && c.headers.Load().changed.After(then)
 }
 
 func (c *credentials) loadTLS() (*tls.Config, error) {

@@ -52,6 +52,10 @@ const (
 	ErrOutcomeUnknown Reason = "OUTCOME_UNKNOWN"
 	// ErrUnreachable means that no node replied in time, and nothing was applied.
 	ErrUnreachable Reason = "UNREACHABLE"
+	// ErrMaxWait means that another process has not loaded the key within [LoadOptions.MaxWait].
+	ErrMaxWait Reason = "MAX_WAIT"
+	// ErrLoadAborted means that the call has shared a load whose loader has panicked.
+	ErrLoadAborted Reason = "LOAD_ABORTED"
 	// ErrInvalid means that a setting or an argument is invalid, and nothing was sent.
 	ErrInvalid Reason = "INVALID"
 
@@ -185,7 +189,7 @@ func isTransient(err error) bool {
 // error also describes the earlier attempts.
 func (e *Error) isOutcome() bool {
 	switch e.Reason {
-	case ErrConditionFailed, ErrHeld, ErrNotHeld, ErrNoRoom,
+	case ErrConditionFailed, ErrHeld, ErrNotHeld, ErrNoRoom, ErrWrongType, "HASH_TOO_LARGE",
 		"NOT_A_NUMBER", "OUT_OF_RANGE", "ANSWER_TOO_LARGE":
 		return true
 	}

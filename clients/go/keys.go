@@ -52,6 +52,7 @@ func (c *Client) Increment(
 // deletes the keys that were written meanwhile. After an error, some keys may be gone.
 func (c *Client) DeletePrefix(ctx context.Context, prefix string) error {
 	request := &pb.DeletePrefixRequest{Prefix: []byte(prefix), Keyspace: c.keyspace}
+	defer c.near.each(c.keyspaceName(), func(near *nearEntries) { near.changedPrefix(prefix) })
 	deleting := call{channel: c.calls, deadline: c.deadline(ctx), isWrite: true}
 	_, err := invoke(ctx, deleting, c.calls.cache.DeletePrefix, request)
 	return err

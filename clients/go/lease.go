@@ -1,7 +1,6 @@
 package larder
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"time"
@@ -14,52 +13,116 @@ import (
 // maxLeases bounds the renewals, so that a loader that hangs does not block its key for good.
 const maxLeases = 10
 
+// The most values that one batch stores, and their most bytes.
+const (
+	maxStores     = 256
+	maxStoreBytes = 1 << 20
+)
+
 // fillLease is the right to load a key. A write or a deletion of the key ends it.
 type fillLease struct {
-	client  *Client
-	key     string
-	token   uint64
-	options LoadOptions
-	begun   time.Time
+	client   *Client
+	key      string
+	token    uint64
+	duration time.Duration
+	begun    time.Time
+
+	cancelEnd    func() // of the end at Close
+	stopRenewals func()
 }
 
-// fill calls load, and then stores its value or ends the lease, also after a panic.
-func (l *fillLease) fill(
-	ctx context.Context, load func(context.Context) ([]byte, error),
-) ([]byte, error) {
-	c := l.client
-	renewing, stopRenewing := context.WithCancel(context.WithoutCancel(ctx))
-	go l.renew(renewing)
-	cancelEnd := c.background.atClose(ctx, l.end)
-	settle := l.end
-	defer func() {
-		settled := c.background.start(ctx, func(ctx context.Context) {
-			defer stopRenewing()
-			settle(ctx)
-		})
-		cancelEnd()
-		// The caller has its result, and needs time to use it.
-		await(ctx, settled, min(time.Until(c.deadline(ctx)), c.timeout)/2)
-	}()
-	if err := loadWaitEnded(ctx); err != nil {
-		return nil, err
-	}
-	value, err := load(ctx)
-	if err == nil {
-		// The caller may change the value before the write is sent.
-		stored := bytes.Clone(value)
-		settle = func(ctx context.Context) { l.store(ctx, stored) }
-	}
-	return value, err
+// startRenewals renews the lease. Each request takes one of the slots.
+func (l *fillLease) startRenewals(ctx context.Context, slots chan struct{}) {
+	ctx, l.stopRenewals = context.WithCancel(context.WithoutCancel(ctx))
+	go l.renew(ctx, slots)
 }
 
-func (l *fillLease) renew(ctx context.Context) {
-	lease := l.options.Lease
+// loaded is a lease with the outcome of its load, which may be nil.
+type loaded struct {
+	*fillLease
+	outcome *outcome
+}
+
+// settleLeases stores each value or ends its lease, in the background. The result closes
+// afterwards.
+func (c *Client) settleLeases(
+	ctx context.Context, all []loaded, ttl time.Duration,
+) <-chan struct{} {
+	var stores, ends []func(context.Context)
+	shards := map[uint32][]loaded{}
+	for _, one := range all {
+		defer one.cancelEnd()
+		if one.outcome != nil && one.outcome.hasValue {
+			shard := c.placement.shardOf(fillKey{c.keyspaceName(), one.key})
+			shards[shard] = append(shards[shard], one)
+		} else {
+			ends = append(ends, func(ctx context.Context) { one.end(ctx); one.stopRenewals() })
+		}
+	}
+	for _, rest := range shards {
+		for len(rest) > 0 {
+			batch := rest[:storesInBatch(rest)]
+			stores = append(stores, func(ctx context.Context) { c.storeAll(ctx, batch, ttl) })
+			rest = rest[len(batch):]
+		}
+	}
+	return c.background.startAll(ctx, append(stores, ends...))
+}
+
+func storesInBatch(all []loaded) int {
+	bytes := 0
+	for count, one := range all {
+		bytes += len(one.key) + len(one.outcome.value)
+		if count == maxStores || count > 0 && bytes > maxStoreBytes {
+			return count
+		}
+	}
+	return len(all)
+}
+
+// storeAll sends each value alone that the batch does not store, which also reports its error.
+func (c *Client) storeAll(ctx context.Context, batch []loaded, ttl time.Duration) {
+	for _, one := range batch {
+		defer one.stopRenewals()
+	}
+	if len(batch) == 1 {
+		batch[0].store(ctx, batch[0].outcome.value, ttl)
+		return
+	}
+	request, keys := &pb.BatchRequest{}, []string{}
+	for _, one := range batch {
+		set := &pb.BatchOperation_Set{Set: one.setRequest(one.outcome.value, ttl)}
+		request.Operations = append(request.Operations, &pb.BatchOperation{Operation: set})
+		keys = append(keys, one.key)
+	}
+	storing := call{channel: c.calls, deadline: c.deadline(ctx)}
+	reply, err := invoke(ctx, storing, c.calls.cache.Batch, request)
+	if c.wrote(keys...); isTransient(err) {
+		c.warn(ctx, "a batch of loaded values is not stored", keys[0], err)
+		return
+	}
+	for index, one := range batch {
+		if index >= len(reply.GetResults()) || reply.Results[index].GetError() != nil {
+			<-c.background.start(ctx, func(ctx context.Context) {
+				one.store(ctx, one.outcome.value, ttl)
+			})
+		}
+	}
+}
+
+func (l *fillLease) renew(ctx context.Context, slots chan struct{}) {
+	lease := l.duration
 	request := l.request()
 	request.Action = &pb.KeepFillRequest_LeaseMs{LeaseMs: millis(lease)}
-	for sleep(ctx, lease/renewals) && time.Since(l.begun) < maxLeases*lease {
-		deadline := time.Now().Add(max(lease-lease/renewals, leastSilence))
-		if err := l.send(ctx, deadline, request); err != nil && !isTransient(err) {
+	pause := lease/renewals - time.Since(l.begun)
+	for ; sleep(ctx, pause) && time.Since(l.begun) < maxLeases*lease; pause = lease / renewals {
+		select {
+		case slots <- struct{}{}:
+		case <-ctx.Done():
+			return
+		}
+		err := l.send(ctx, time.Now().Add(max(lease-lease/renewals, leastSilence)), request)
+		if <-slots; err != nil && !isTransient(err) {
 			l.client.log().DebugContext(ctx, "larder: the fill lease is no longer renewed",
 				"keyspace", l.client.keyspaceName(), "key", l.key, "error", err)
 			return
@@ -67,12 +130,20 @@ func (l *fillLease) renew(ctx context.Context) {
 	}
 }
 
-func (l *fillLease) store(ctx context.Context, value []byte) {
-	c, options := l.client, []SetOption{fillToken(l.token)}
-	if l.options.TTL != 0 {
-		options = append(options, TTL(l.options.TTL))
+func (l *fillLease) setRequest(value []byte, ttl time.Duration) *pb.SetRequest {
+	options := []SetOption{fillToken(l.token)}
+	if ttl != 0 {
+		options = append(options, TTL(ttl))
 	}
-	switch _, err := c.Set(ctx, l.key, value, options...); {
+	return setRequest(l.client.keyspace, l.key, value, options)
+}
+
+func (l *fillLease) store(ctx context.Context, value []byte, ttl time.Duration) {
+	c, request := l.client, l.setRequest(value, ttl)
+	defer c.wrote(l.key)
+	// The token counts only once, so the write needs no session.
+	storing := call{channel: c.calls, deadline: c.deadline(ctx)}
+	switch _, err := invoke(ctx, storing, c.calls.cache.Set, request); {
 	case errors.Is(err, ErrNotHeld):
 		c.log().InfoContext(ctx, "larder: the loaded value is not stored, because the key has "+
 			"changed or the fill lease has expired", "keyspace", c.keyspaceName(), "key", l.key)
@@ -91,7 +162,7 @@ func (l *fillLease) end(ctx context.Context) {
 	var failure *Error
 	if errors.As(err, &failure) && failure.Code == codes.Unimplemented {
 		// On a cluster without KeepFill, a delete ends the lease, whichever client has it.
-		if err = nil; time.Since(l.begun) < l.options.Lease {
+		if err = nil; time.Since(l.begun) < l.duration {
 			_, err = c.Txn(ctx, Txn{If: []Compare{Absent(l.key)}, Then: []Op{Delete(l.key)}})
 		}
 	}

@@ -107,6 +107,27 @@ func TestAPanicEndsTheLease(t *testing.T) {
 	awaitFreeLease(t, client)
 }
 
+func TestAPanicFailsTheCallersThatShareItsLoad(t *testing.T) {
+	t.Parallel()
+	const count = 8
+	client := connect(t, larder.Config{})
+	load := func(context.Context) ([]byte, error) {
+		eventually(t, "all callers", func() bool { return client.Stats().Misses == count })
+		panic("in the loader")
+	}
+	var callers sync.WaitGroup
+	for range count {
+		callers.Go(func() {
+			defer func() { _ = recover() }()
+			_, err := client.GetOrLoad(t.Context(), t.Name(), longLease, load)
+			refused(t, err, larder.ErrLoadAborted)
+		})
+	}
+	callers.Wait()
+	stats := client.Stats()
+	equal(t, []any{stats.Loads < count, stats.LoadErrors}, []any{true, stats.Loads})
+}
+
 func TestAFailedLoadEndsItsLeaseWithoutKeepFill(t *testing.T) {
 	t.Parallel()
 	front := newFront(t, func(_ context.Context, method string) error {

@@ -144,7 +144,8 @@ func (l *Lock) enqueue(ctx context.Context, waits bool) (held bool, err error) {
 		}
 	}
 	deadline := c.deadline(ctx)
-	err = c.sessions.run(ctx, deadline, func(number *pb.Session) (resend, error) {
+	sessions := c.sessions.of(ctx, deadline, c.keyspaceName(), []string{l.name})
+	err = sessions.run(ctx, deadline, func(number *pb.Session) (resend, error) {
 		request.Session = number
 		reply, err := send(ctx, deadline)
 		l.token, held = reply.GetToken(), reply.GetHeld()

@@ -78,9 +78,22 @@ func (token fillToken) applyToSet(request *pb.SetRequest) {
 	request.Condition = &pb.Condition{Condition: &pb.Condition_FillToken{FillToken: uint64(token)}}
 }
 
+func isCondition(option any) bool {
+	_, isVersion := option.(IfVersion)
+	return isVersion || option == IfAbsent || option == IfPresent
+}
+
 func checkOptions[Option any](options []Option) error {
+	var condition any
 	for _, option := range options {
 		var err error
+		if option := any(option); isCondition(option) {
+			if condition != nil && condition != option {
+				return invalid("the write has several conditions; pass only one of IfAbsent, " +
+					"IfPresent and IfVersion")
+			}
+			condition = option
+		}
 		switch option := any(option).(type) {
 		case nil:
 			err = invalid("an option is nil; pass one such as TTL(time.Minute)")

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -73,7 +74,9 @@ func (c call) retry(ctx context.Context, send func(*attempt) error) error {
 		if last == nil || !last.fromNode || failure.fromNode || !failure.isTransient() {
 			last = failure
 		}
-		if !failure.isTransient() || c.channel.isClosed() {
+		hadOldToken := failure.Code == codes.Unauthenticated &&
+			c.channel.credentials.hasRotatedSince(begun)
+		if !(failure.isTransient() || hadOldToken) || c.channel.isClosed() {
 			break
 		}
 		if c.wait == 0 && failure.wasSent && time.Since(begun) >= allowed*3/4 {

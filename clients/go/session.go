@@ -1,6 +1,7 @@
 package larder
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -15,7 +16,36 @@ import (
 // window is the number of outcomes that the cluster keeps for a session.
 const window = 256
 
-// sessions numbers the writes of a client, and replaces a session that has expired.
+// shardSessions has the sessions of each shard, because a write that waits for one shard fills the
+// window of its session.
+type shardSessions struct {
+	placement *placement
+	idle      time.Duration
+	all       sync.Map // of *sessions, by shard
+}
+
+// of returns the sessions for a write of these keys.
+func (s *shardSessions) of(
+	ctx context.Context, deadline time.Time, keyspace string, keys []string,
+) *sessions {
+	s.placement.learn(ctx, keyspace, deadline)
+	shard := s.placement.shardOf(fillKey{keyspace, cmp.Or(keys...)})
+	found, ok := s.all.Load(shard)
+	if !ok {
+		found, _ = s.all.LoadOrStore(shard, newSessions(s.placement.channel, s.idle))
+	}
+	return found.(*sessions)
+}
+
+func (s *shardSessions) close() {
+	var closing sync.WaitGroup
+	for _, one := range s.all.Range {
+		closing.Go(one.(*sessions).close)
+	}
+	closing.Wait()
+}
+
+// sessions numbers the writes to a shard, and replaces a session that has expired.
 //
 // Invariants:
 //  1. A sequence number belongs to one write, and all attempts of that write carry it.

@@ -61,4 +61,7 @@ func TestAWatchOutlastsTheRotationOfItsToken(t *testing.T) {
 	must(direct.Set(t.Context(), t.Name(), []byte("after")))
 	change, err := first(changes)
 	equal(t, []any{string(change.Value), err}, []any{"after", nil})
+	// The client has just read the file, and the nodes refuse that token already.
+	rotate("newest")
+	must(client.Get(t.Context(), t.Name()))
 }

@@ -1,34 +1,16 @@
 // Increments counters, and never twice, also while nodes fail. README.md lists the commands.
 
-import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { ChannelCredentials } from "@grpc/grpc-js";
-import { GrpcTransport } from "@protobuf-ts/grpc-transport";
 import { MessageType, RepeatType, ScalarType } from "@protobuf-ts/runtime";
 import { CacheClient } from "./larder/v1/cache.client.js";
 import * as pb from "./larder/v1/cache.js";
+import { connect } from "./nodes.mjs";
 
-const ENDPOINTS =
-  process.env.LARDER_ENDPOINTS ?? "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420";
 const MAX_CALLS = 3;
 // Deadlines in milliseconds. A deadline covers all attempts that gRPC makes for one call.
 const ONE_ATTEMPT = { timeout: 1_000 };
 const ALL_ATTEMPTS = { timeout: 10_000 };
 const TRANSIENT = ["UNAVAILABLE", "UNKNOWN", "DEADLINE_EXCEEDED"];
-
-const connect = (configFile) => new GrpcTransport({
-  host: `ipv4:${ENDPOINTS}`,
-  channelCredentials: ChannelCredentials.createInsecure(),
-  clientOptions: {
-    "grpc.service_config": readFileSync(configFile, "utf8"),
-    // A name for all nodes, because a list of addresses is not a valid authority.
-    "grpc.default_authority": "larder",
-    // A paused or unreachable node does not close its connections. Only pings detect it.
-    "grpc.keepalive_time_ms": 2000,
-    "grpc.keepalive_timeout_ms": 2000,
-    "grpc.keepalive_permit_without_calls": 1,
-  },
-});
 
 // grpc-js does not decode an error's details. These are the fields that `notApplied` reads.
 const text = { kind: "scalar", T: ScalarType.STRING };
@@ -65,14 +47,31 @@ async function increment(cache, key) {
   }
 }
 
+// The cluster forgets a session after 10 idle minutes. This program leaves it a minute earlier.
+const SESSION_IDLE_MS = 9 * 60_000;
+let session = null;
+
+/** The next number in the session. Opens one if there is none. */
+async function nextNumber(cache) {
+  if (!session || performance.now() - session.usedAt > SESSION_IDLE_MS) {
+    const opened = await cache.openSession(pb.OpenSessionRequest.create(), ALL_ATTEMPTS).response;
+    session = { id: opened.session, writes: 0n };
+  }
+  session.usedAt = performance.now();
+  const sequence = ++session.writes;
+  return { session: session.id, sequence, firstUnacknowledged: sequence };
+}
+
 /** In a session, gRPC repeats a write. If gRPC gives up, the same request can be sent again. */
-async function incrementOnce(cache, key, session) {
-  const request = pb.IncrementRequest.create({ key, delta: 1n, session });
+async function incrementOnce(cache, key) {
+  const request = pb.IncrementRequest.create({ key, delta: 1n, session: await nextNumber(cache) });
   for (let calls = 1; ; calls++) {
     try {
       await cache.increment(request, ALL_ATTEMPTS);
       return `applied ${calls}`;
     } catch (error) {
+      // The session has expired. Only later writes may use a new one.
+      if (error.code === "ABORTED") session = null;
       // The error describes only the last attempt. An earlier one may have been applied.
       if (calls === MAX_CALLS || !TRANSIENT.includes(error.code)) return `unknown ${calls}`;
     }
@@ -81,9 +80,6 @@ async function incrementOnce(cache, key, session) {
 
 const transports = [connect("../retry-reads.json"), connect("../retry-all.json")];
 const [cache, retrying] = transports.map((transport) => new CacheClient(transport));
-const { session } =
-  await retrying.openSession(pb.OpenSessionRequest.create(), ALL_ATTEMPTS).response;
-let writes = 0n;
 for await (const line of createInterface({ input: process.stdin })) {
   const [command, name = ""] = line.split(" ");
   const key = Buffer.from(name);
@@ -93,8 +89,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   } else if (command === "incr") {
     console.log(name, await increment(cache, key));
   } else if (command === "incr-once") {
-    const once = { session, sequence: ++writes, firstUnacknowledged: writes };
-    console.log(name, await incrementOnce(retrying, key, once));
+    console.log(name, await incrementOnce(retrying, key));
   } else {
     throw new Error(`cannot read "${line}"; use \`get KEY\`, \`incr KEY\` or \`incr-once KEY\``);
   }

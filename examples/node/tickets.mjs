@@ -1,34 +1,19 @@
 // Sells the tickets of a concert, also while nodes of the cluster fail.
 
-import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { ChannelCredentials, status } from "@grpc/grpc-js";
-import { GrpcTransport } from "@protobuf-ts/grpc-transport";
+import { status } from "@grpc/grpc-js";
 import { CacheClient } from "./larder/v1/cache.client.js";
 import * as pb from "./larder/v1/cache.js";
 import { LocksClient } from "./larder/v1/lock.client.js";
 import { LockRequest, UnlockRequest } from "./larder/v1/lock.js";
+import { connect } from "./nodes.mjs";
 
-const ENDPOINTS =
-  process.env.LARDER_ENDPOINTS ?? "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420";
 const TICKETS = Array.from({ length: 5000 }, (_, number) =>
   `concert/ticket/${String(number).padStart(4, "0")}`);
 
 // gRPC repeats a failed call, at another node if necessary. The first attempt may have been
 // applied, so each write below is in a session, or changes nothing the second time.
-const transport = new GrpcTransport({
-  host: `ipv4:${ENDPOINTS}`,
-  channelCredentials: ChannelCredentials.createInsecure(),
-  clientOptions: {
-    "grpc.service_config": readFileSync("../retry-all.json", "utf8"),
-    // A name for all nodes, because a list of addresses is not a valid authority.
-    "grpc.default_authority": "larder",
-    // A paused or unreachable node does not close its connections. Only pings detect it.
-    "grpc.keepalive_time_ms": 2000,
-    "grpc.keepalive_timeout_ms": 2000,
-    "grpc.keepalive_permit_without_calls": 1,
-  },
-});
+const transport = connect("../retry-all.json");
 const cache = new CacheClient(transport);
 const locks = new LocksClient(transport);
 

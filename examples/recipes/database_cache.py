@@ -20,7 +20,7 @@ def rename(id: int, name: str) -> None:
     with database:
         database.execute("UPDATE users SET name = ? WHERE id = ?", [name, id])
     # After the commit. A load that has read the old row can then no longer store it.
-    cache.delete(f"user:{id}")
+    name_of.invalidate(id)
 
 
 with cache, ThreadPoolExecutor(8) as threads:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import larder
-from larder import Delete, ListKey, SetKey
+from larder import Compare, Delete, ListKey, SetKey
 
 # The hash tag {mail} keeps all keys in one hash slot of a spread keyspace.
 READY, DEAD, WORKERS = ListKey("{mail}:ready"), ListKey("{mail}:dead"), SetKey("{mail}:workers")
@@ -30,7 +30,10 @@ def work(jobs: larder.Client, handle: Callable[[str], None], stop: Callable[[], 
     """A worker has a list for its job, and holds the lock of that name while it lives."""
     own = ListKey(f"{{mail}}:worker:{uuid.uuid4()}")
     with jobs.lock(own.key, ttl=TTL) as alive:
-        jobs.execute(WORKERS.add(own.key))
+        while not register(jobs, own):
+            drain(jobs, handle, stop)
+            if stop():
+                return
         recover(jobs)
         while alive.held and not stop():
             if job := take(jobs, own, alive) or wait_and_take(jobs, own, alive):
@@ -72,6 +75,28 @@ def recover(jobs: larder.Client) -> None:
         with suppress(larder.LockHeld), jobs.lock(name, ttl=TTL, wait=0) as lock:
             retries = map(retry, jobs.execute(ListKey(name).range()))
             jobs.txn([lock.is_mine()], then=[*retries, Delete(name), WORKERS.remove(name)])
+
+
+def register(jobs: larder.Client, own: ListKey) -> bool:
+    """False while the disks are full."""
+    try:
+        jobs.execute(WORKERS.add(own.key))
+    except larder.Unavailable as error:
+        if error.reason != "RESOURCE_EXHAUSTED":
+            raise
+        return False
+    return True
+
+
+def drain(jobs: larder.Client, handle: Callable[[str], None], stop: Callable[[], bool]) -> None:
+    """A full disk allows only removals, so each job stays in the queue until it is finished."""
+    with suppress(larder.LockHeld), jobs.lock("{mail}:drain", ttl=TTL, wait=0) as lock:
+        while not stop() and (ready := list(jobs.scan(READY.key, keys_only=True))):
+            for job in jobs.execute(READY.range(0, 0)):
+                handle(json.loads(job)["payload"])
+            unchanged = Compare.version(READY.key, "==", ready[0].version)
+            if not jobs.txn([lock.is_mine(), unchanged], then=[READY.take()]):
+                return  # Others can write again.
 
 
 def crash(payload: str) -> None:

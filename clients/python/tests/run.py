@@ -61,6 +61,8 @@ def main() -> None:
         for file in sorted(HERE.glob("test_*.py"))
         for name, test in vars(importlib.import_module(file.stem)).items()
         if name.startswith("test_") and "".join(sys.argv[1:]) in name
+        # These measure time, so the part `overhead` runs them by name, and alone.
+        if sys.argv[1:] or file.stem != "test_speed"
     }
     assert tests, "no test has that name"
     binary = os.environ["LARDER_BIN"]

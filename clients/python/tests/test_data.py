@@ -37,7 +37,7 @@ def test_arguments_that_would_change_the_meaning_are_refused(nodes, cache):
         cache.delete("refused", if_version=0)
     with raises(ValueError):
         cache.set("refused", "x", if_absent=True, if_version=3)
-    with raises(larder.LarderError):
+    with raises(ValueError, "TTL"):
         cache.set("refused", "x", ttl=0)
     assert cache.get("refused") is None
 
@@ -105,11 +105,11 @@ async def test_more_writes_than_a_session_keeps_outcomes(nodes, cache):
 def test_a_closed_session_is_replaced_for_new_writes(nodes, cache):
     assert cache.increment("replaced") == 1
     cluster = cache._inner._binding.cluster()
-    numbers = cluster.session._numbers
+    numbers = cluster._sessions[0]._numbers
     close = cluster.calls.pool.connection().methods["CloseSession"]
     close(larder.v1.cache_pb2.CloseSessionRequest(session=numbers.session))
     assert cache.increment("replaced") == 2
-    assert cluster.session._numbers.session != numbers.session
+    assert cluster._sessions[0]._numbers.session != numbers.session
 
 
 def test_close_ends_the_session(nodes, cache):

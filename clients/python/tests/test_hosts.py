@@ -13,6 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import celery
+import celery.exceptions
 from harness.timeouts import TimedOut, eventually
 from support import assert_lock_is_freed, raises
 
@@ -110,6 +111,17 @@ def test_host_gunicorn_with_preload(nodes, cache):
 def test_host_gunicorn_with_preload_and_gevent(nodes, cache):
     with gunicorn("both:", "--preload --worker-class gevent wsgi_app") as server:
         check_views(server.get)
+
+
+def test_host_uwsgi_which_forks_without_hooks(nodes, cache):
+    options = "--master --processes 4 --threads 2 --http-socket fd://{} --module wsgi_app"
+    with serving("uwsgi:", f"run_uwsgi {options}") as server:
+        # The socket of the master's connection, and the descriptor that has listed it.
+        assert server.get("plugged") >= 2
+        assert server.get("threads") == 1
+        check_views(server.get)
+        eventually("a hit of the near cache", lambda: server.get("near") > 0, LIMIT)
+    assert cache.get("uwsgi:imports") == b"1"
 
 
 def test_host_django_with_async_views_under_wsgi(nodes, cache):

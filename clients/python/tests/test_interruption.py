@@ -90,3 +90,27 @@ def test_each_event_loop_has_its_own_connections_and_frees_its_locks(nodes, cach
     shared = larder.aio.connect(timeout=60)
     assert [asyncio.run(request()) for _ in range(3)] == [1, 2, 3]
     assert_lock_is_freed(cache, "loops")
+
+
+def test_an_asyncio_client_that_is_dropped_closes_quietly(nodes, cache):
+    printed = script("""
+        import asyncio, gc, sys
+        import grpc
+
+        class Closing(grpc.aio.UnaryUnaryClientInterceptor):
+            async def intercept_unary_unary(self, continuation, details, request):
+                call = await continuation(details, request)
+                if details.method.endswith(b"CloseSession"):
+                    await call
+                    closed.set()
+                return call
+
+        async def main():
+            await larder.aio.connect(timeout=60, interceptors=[Closing()]).set("dropped", "x")
+            gc.collect()
+            await asyncio.wait_for(closed.wait(), 30)
+
+        sys.stderr, closed = sys.stdout, asyncio.Event()
+        asyncio.run(main())
+    """)
+    assert printed == "", printed

@@ -2,7 +2,10 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from contextvars import Context
+from time import monotonic
 
 import grpc
 from harness.relay import Relay
@@ -88,9 +91,12 @@ async def test_a_wait_for_a_lock_outlasts_an_outage(nodes, cache):
 
 
 def test_a_deadline_ends_each_wait(nodes, cache):
-    def load():
+    def follow():
         with raises(larder.Unavailable), larder.deadline(0.3):
             cache.get_or_load("awaited", lambda: "a second load")
+
+    def load():
+        Context().run(follow)  # As another caller, because the loader itself is refused.
         return "x"
 
     with cache.lock("awaited", ttl=3600), cache.watch("awaited") as changes:
@@ -145,6 +151,38 @@ async def test_a_lock_has_one_holder_at_a_time(nodes, cache):
     await cache.set("mutex", "")
     await asyncio.gather(*(add() for _ in range(10)))
     assert await cache.get("mutex") == b"x" * 10 and tokens == sorted(set(tokens))
+
+
+def test_threads_may_share_a_lock(nodes, cache):
+    def add(_):
+        with lock:
+            cache.set("shared", cache.get("shared") + b"x")
+            assert cache.txn([lock.is_mine()], [larder.Get("shared")])
+            with raises(RuntimeError, "not reentrant"):
+                lock.acquire()
+
+    lock = cache.lock("shared", ttl=3600)
+    cache.set("shared", "")
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(add, range(16)))
+    assert cache.get("shared") == b"x" * 16 and not lock.held
+
+
+async def test_a_task_that_outlives_a_deadline_block_loses_its_deadline(nodes, cache):
+    async def invalidate():
+        with raises(larder.Unavailable):
+            await cache.get("outlived")
+        tried.set()
+        await ended.wait()
+        return await cache.delete("outlived")
+
+    tried, ended = asyncio.Event(), asyncio.Event()
+    await cache.set("outlived", "old")
+    with larder.deadline(0):
+        task = asyncio.create_task(invalidate())
+        await tried.wait()
+    ended.set()
+    assert await task
 
 
 def test_a_watch_resumes_at_a_stored_position(nodes, cache):
@@ -202,3 +240,63 @@ async def test_a_cancelled_load_ends_its_lease(nodes, cache):
         await first
     assert await asyncio.wait_for(load(7), 60) == [7, 1]
     assert await cache.get("loaded:7:1") == b"[7, 1]"
+
+
+async def test_fail_open_does_not_take_a_stalled_event_loop_for_an_outage(nodes, cache):
+    class Stall(grpc.aio.UnaryUnaryClientInterceptor):
+        """The read is late, and the loop is blocked for longer than the first probe may take."""
+
+        async def intercept_unary_unary(self, continuation, details, request):
+            if isinstance(request, cache_pb2.GetRequest):
+                await probed_again.wait()
+            elif isinstance(request, cache_pb2.LookRequest) and not stalled_until:
+                threading.Event().wait(details.timeout + 0.3)
+                stalled_until.append(monotonic())
+                # A real call may succeed, however short its timeout.
+                none = grpc.aio.Metadata()
+                raise grpc.aio.AioRpcError(grpc.StatusCode.DEADLINE_EXCEEDED, none, none)
+            elif isinstance(request, cache_pb2.LookRequest):
+                probed_again.set()
+            return await continuation(details, request)
+
+    async def load():
+        return "loaded"
+
+    await cache.set("stalled", "cached")
+    while True:
+        stalled_until, probed_again = [], asyncio.Event()
+        async with larder.aio.connect(timeout=60, interceptors=[Stall()]) as other:
+            value = await other.get_or_load("stalled", load, fail_open=True)
+            if value == b"cached" and stalled_until:
+                return
+            # On a busy host, another probe may really get no reply. Then the test begins again.
+            assert all(monotonic() - end > 0.5 for end in stalled_until), "the stall has counted"
+
+
+async def test_a_watch_that_is_closed_before_it_begins_ends(nodes, cache):
+    """A near cache does that when it is closed."""
+    watch = larder.aio.Watch(cache._binding, cache_pb2.WatchRequest())
+    watch.close()
+    await watch.begin()
+    assert [change async for change in watch] == []
+
+
+def test_a_load_of_many_keys_does_not_start_a_thread_for_each(nodes, cache):
+    class SlowLeases(grpc.UnaryUnaryClientInterceptor):
+        def intercept_unary_unary(self, continuation, details, request):
+            if isinstance(request, cache_pb2.GetRequest):
+                asking.add(request.key)
+                if len(asking) > 128:
+                    too_many.set()
+                too_many.wait(0.5)
+                asking.discard(request.key)
+            return continuation(details, request)
+
+    def load(missing):
+        return dict.fromkeys(missing, "x")
+
+    asking, too_many = set(), threading.Event()
+    keys = [f"threads:{number}" for number in range(200)]
+    with larder.connect(timeout=60, interceptors=[SlowLeases()]) as other:
+        assert other.get_or_load_many(keys, load, lease=600) == dict.fromkeys(keys, b"x")
+    assert cache.batch(map(larder.Get, keys)) == [b"x"] * len(keys) and not too_many.is_set()

@@ -2,18 +2,21 @@
 
 import hashlib
 import json
+import os
 import shutil
 import signal
 import subprocess
 import urllib.request
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from itertools import permutations
+from functools import partial
+from itertools import count, permutations
 from pathlib import Path
 
 from harness.nodes import Nodes
 from harness.relay import Relay
 from harness.resp import Connection
+from harness.shards import slot_of
 from harness.timeouts import eventually
 
 ROLE_TOKEN = "the-token-of-the-role-shop"
@@ -127,6 +130,44 @@ class Cluster(Fixture):
         self.wait_ready()
 
 
+class TwoShards(Fixture):
+    """Two shards of one node each, over which `default` is spread."""
+
+    def __init__(self, binary: str, home: Path):
+        super().__init__(binary, home, (1, 1))
+
+    def begin(self) -> None:
+        self.variables = {"LARDER_ENDPOINTS": f"{self.endpoint(0)},{self.endpoint(1)}"}
+        self.start_all()
+        command = [self.binary, "--timeout", "30s", "keyspace", "spread", "default"]
+        run = partial(subprocess.run, command, env=self.variables, capture_output=True, timeout=90)
+        # It is refused until the shards have reached each other.
+        eventually("the spread", lambda: run().returncode == 0, 90)
+
+    def sessions(self) -> int:
+        command = [self.binary, "--output", "json", "session", "list"]
+        listing = subprocess.check_output(command, env=self.variables, timeout=90)
+        return len(json.loads(listing)["sessions"])
+
+    def tag_on(self, shard: int, number: int) -> str:
+        """A hash tag of the shard, which differs for each number."""
+        tags = (f"{{{number}.{attempt}}}" for attempt in count())
+        return next(tag for tag in tags if slot_of(tag.encode()) // 8192 == shard)
+
+    @contextmanager
+    def down(self, shard: int) -> Iterator[None]:
+        """Kills shard 0, or pauses shard 1."""
+        if shard == 0:
+            self.kill(0)
+        try:
+            with stopped([self.processes[1]] if shard else []):
+                yield
+        finally:
+            if shard == 0:
+                self.start(0)
+        self.wait_ready()
+
+
 class SecureShards(Fixture):
     """Two shards of one node each, with TLS. The clients' role may write the keyspace `shop`."""
 
@@ -193,6 +234,9 @@ def stopped(processes: list[subprocess.Popen]) -> Iterator[None]:
     for process in processes:
         process.send_signal(signal.SIGSTOP)
     try:
+        # On a busy host, a process runs on until one of its threads has taken the signal.
+        for process in processes:
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         yield
     finally:
         for process in processes:

@@ -62,15 +62,29 @@ Stampede protection:
                                           result of each thread.
     load-fail KEY                         ok. Calls get_or_load with a loader that fails, a lease of
                                           10 minutes, and expects the loader's error.
+    stats                                 ok HITS MISSES LOADS LOAD_ERRORS
+    misses PREFIX COUNT by-hand|loading   ok MILLISECONDS for COUNT missing keys at once: with a get
+                                          and a set each, or with get_or_load.
+
+A driver has at most one near cache:
+
+    near PREFIX CAPACITY STALENESS_MS     ok. Replaces the earlier one.
+    near-get KEY                          like get
+    near-stats                            ok HITS MISSES BYTES
+    near-speed KEY COUNT                  ok HIT_NS GET_NS: the medians of COUNT reads
 
 Calls in the background, each with an ID. DEADLINE_MS is the explicit deadline of the call, or 0:
 `larder.deadline` in Python, the context in Go, and tokio's `timeout` around the call in Rust.
 
     calls                                 ok CALL... The names in the driver's table of calls.
     begin ID DEADLINE_MS CALL PREFIX      ok. Begins a call of the table.
-    begin-load ID KEY LEASE_MS REFRESH_MS FAIL_OPEN
-                                          ok. Begins get_or_load. FAIL_OPEN is true or false. The
-                                          loader waits for one of the next two commands.
+    begin-load ID KEY LEASE_MS REFRESH_MS FAIL_OPEN MAX_WAIT_MS DEADLINE_MS
+                                          ok. Begins get_or_load, in Rust get_or_load_shared.
+                                          FAIL_OPEN is true or false, and MAX_WAIT_MS may be 0. The
+                                          loader waits for loader-returns or loader-fails.
+    begin-load-many ID KEY...             ok. The same for get_or_load_many. The loader leaves out
+                                          the keys that end in `none`. The result is like get-many.
+    loaded-keys ID                        ok KEYS... For each run, its sorted keys with commas.
     loader-returns ID VALUE               ok. Each run of the loader returns VALUE from now on.
     loader-fails ID                       ok. Each run fails, with the reason LOADER.
     loads ID                              ok COUNT: how often the loader has begun
@@ -90,6 +104,8 @@ drivers have these calls:
     get_or_load                           Loads `missing`.
     get_or_load:failing                   The same, with a loader that fails.
     get_or_load:refresh                   Loads `stale`, which expires within the refresh time.
+    get_or_load_many                      Loads `missing`, and reads `value`.
+    near_cache                            Reads `value` through a new near cache.
 """
 
 import itertools
@@ -171,9 +187,17 @@ class Driver:
         self.ok("begin", call.id, deadline_ms, name, prefix)
         return call
 
-    def begin_load(self, key: str, lease_ms: int, refresh_ms: int = 0, fail_open=False) -> "Call":
+    def begin_load(
+        self, key: str, lease_ms: int, refresh_ms=0, fail_open=False, max_wait_ms=0, deadline_ms=0
+    ) -> "Call":
         call = Call(self, f"the load of {key}")
-        self.ok("begin-load", call.id, key, lease_ms, refresh_ms, str(fail_open).lower())
+        options = lease_ms, refresh_ms, str(fail_open).lower(), max_wait_ms, deadline_ms
+        self.ok("begin-load", call.id, key, *options)
+        return call
+
+    def begin_load_many(self, keys: list[str]) -> "Call":
+        call = Call(self, f"the load of {', '.join(keys)}")
+        self.ok("begin-load-many", call.id, *keys)
         return call
 
     def __enter__(self) -> "Driver":

@@ -159,8 +159,8 @@ def fail_open(stage: Stage) -> None:
         driver.connect(timeout_ms=500)
         closed, failing = (driver.begin_load(key, HOUR_MS, fail_open=on) for on in (False, True))
         failing.loader_fails()
-        finish(begin_loader(driver, key, fail_open=True), "loaded")
         failing.expect("error NO LOADER")
+        finish(begin_loader(driver, key, fail_open=True), "loaded")
         closed.expect("error")
         assert closed.loads() == 0, f"{closed.what} has loaded without the option"
         # A missing keyspace is a mistake, and no outage.

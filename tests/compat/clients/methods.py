@@ -16,31 +16,40 @@ ROOT = Path(__file__).resolve().parents[3]
 
 IN_LOCK = "a part of the call `lock`"
 CLOSES = "ends the client; close_with_lock tests it"
+IN_NEAR_CACHE = "a part of the call `near_cache`"
 PYTHON = {
     "Client.close": CLOSES,
     "Lock.acquire": IN_LOCK,
     "Lock.release": IN_LOCK,
     "Lock.wait_lost": "makes no RPC",
+    "NearCache.get": IN_NEAR_CACHE,
     "Watch.begin": "a part of the call `watch`",
 }
 # The methods that have no call of their own name, each with the reason.
 OTHER_METHODS = {
     "python": PYTHON,
     "asyncio": PYTHON,
-    "go": {"Client.TryLock": "the call `lock:try`", "Lock.Unlock": IN_LOCK},
+    "go": {
+        "Client.TryLock": "the call `lock:try`",
+        "Lock.Unlock": IN_LOCK,
+        "NearCache.Get": IN_NEAR_CACHE,
+    },
     "rust": {
         "Client.close_session": CLOSES,
         "Client.get_or_claim": "hands its lease to the caller; a part of the call `get_or_load`",
+        "Client.get_or_load_shared": "differs from the call `get_or_load` only in its errors",
         "Client.pipeline": "a bidirectional stream without a session or a lease",
         "Client.rename_and_add": "hidden; the call `rename_if` runs it",
         "Pipeline.finish": "a part of a pipeline",
         "Lock.lost": "makes no RPC",
         "Lock.unlock": IN_LOCK,
-        "NearCache.get": "a part of the call `near_cache`",
+        "NearCache.get": IN_NEAR_CACHE,
     },
 }
 # All methods in these files administer the cluster, and take no lock or lease.
-RUST_ADMINISTRATION = "backup cluster events key_samples keyspaces sessions shards".split()
+RUST_ADMINISTRATION = (
+    "backup cluster events key_samples keyspaces lock_holder sessions shards".split()
+)
 
 
 def python_methods() -> set[str]:

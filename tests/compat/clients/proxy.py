@@ -69,6 +69,9 @@ class Hooks:
     def before_reply(self, rpc: Rpc) -> None:
         """The node has sent its first response, and the client has not seen it."""
 
+    def before_later_reply(self, rpc: Rpc) -> None:
+        """The same for each further response of a stream."""
+
 
 class Refuse(Hooks):
     """Refuses the RPCs with one of these methods, or else all."""
@@ -122,8 +125,7 @@ class Proxy(grpc.GenericRpcHandler):
             responses = self.send(path, request, context)
             hooks.after_request(rpc)
             for index, response in enumerate(responses):
-                if index == 0:
-                    hooks.before_reply(rpc)
+                (hooks.before_later_reply if index else hooks.before_reply)(rpc)
                 yield response
         except Refusal as refusal:
             context.set_trailing_metadata(refusal.trailers)

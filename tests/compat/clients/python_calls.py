@@ -32,6 +32,7 @@ class Loader:
 
     def __init__(self):
         self.runs, self.value = 0, None
+        self.queries: list[str] = []
         self.decided = threading.Event() if BLOCKING else asyncio.Event()
 
     def decide(self, value: str | None) -> "Loader":
@@ -50,6 +51,16 @@ class Loader:
         await self.decided.wait()
         return self.outcome()
 
+    def many(self, keys: list[str]):
+        def rows(value: str) -> dict[str, str]:
+            return {key: value for key in keys if not key.endswith("none")}
+
+        async def load():
+            return rows(await self())
+
+        self.queries.append(",".join(sorted(keys)))
+        return rows(self()) if BLOCKING else load()
+
     def outcome(self) -> str:
         if self.value is None:
             raise LoadFailed
@@ -67,7 +78,8 @@ async def result_of(task: asyncio.Task, wait: float) -> list:
     if task.cancelled():
         raise larder.LarderError("cancelled", "ENDED", applied=larder.Applied.UNKNOWN)
     try:
-        return [] if task.result() is None else [task.result()]
+        result = task.result()
+        return result if isinstance(result, list) else [] if result is None else [result]
     except LoadFailed:
         raise larder.LarderError("the loader has failed", "LOADER") from None
 
@@ -115,7 +127,19 @@ async def load(client, prefix: str, key: str, value: str | None, refresh: float 
     await call(client.get_or_load, prefix + key, loader, lease=HOUR, refresh=refresh)
 
 
+async def load_many(client, prefix: str) -> None:
+    keys, loader = [f"{prefix}missing", f"{prefix}value"], Loader().decide("loaded")
+    await call(client.get_or_load_many, keys, loader.many, lease=HOUR)
+
+
+async def near_cache(client, prefix: str) -> None:
+    with client.near_cache(f"{prefix}value") as near:
+        await call(near.get, f"{prefix}value")
+
+
 OTHER_CALLS = {
+    "get_or_load_many": load_many,
+    "near_cache": near_cache,
     "scan": scan,
     "watch": watch,
     "lock": partial(lock, wait=None),

@@ -7,10 +7,12 @@ method in a thread, so concurrent coroutines are concurrent threads.
 """
 
 import asyncio
+import statistics
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
+from dataclasses import astuple
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "clients/python/src"))
@@ -184,6 +186,45 @@ class Driver:
             await call(self.client.get_or_load, key, load, lease=600)
             raise AssertionError("the loader's error is lost")
 
+    async def stats(self):
+        return astuple(self.client.stats())
+
+    async def misses(self, prefix, count, way):
+        async def miss(key):
+            if way == "by-hand":
+                await call(self.client.get, key)
+                await call(self.client.set, key, "loaded")
+            else:
+                await call(self.client.get_or_load, key, Loader().decide("loaded"))
+
+        begun = time.monotonic()
+        await asyncio.gather(*(miss(f"{prefix}{index}") for index in range(int(count))))
+        return [round((time.monotonic() - begun) * 1000)]
+
+    async def near(self, prefix, capacity, staleness_ms):
+        options = {"capacity": int(capacity), "max_staleness": int(staleness_ms) / 1000}
+        self.near_cache = self.client.near_cache(prefix, **options)
+
+    async def near_get(self, key):
+        value = await call(self.near_cache.get, key)
+        return [] if value is None else [value]
+
+    async def near_stats(self):
+        return astuple(self.near_cache.stats())
+
+    async def near_speed(self, key, count):
+        async def duration(get):
+            begun = time.perf_counter_ns()
+            value = get(key)
+            if not BLOCKING:
+                await value
+            return time.perf_counter_ns() - begun
+
+        return [
+            statistics.median_low([await duration(get) for _ in range(int(count))])
+            for get in (self.near_cache.get, self.client.get)
+        ]
+
     async def calls(self):
         return call_names()
 
@@ -191,13 +232,27 @@ class Driver:
         running = run_call(self.client, name, prefix, int(deadline_ms) / 1000)
         self.tasks[number] = asyncio.create_task(running)
 
-    async def begin_load(self, number, key, lease_ms, refresh_ms, fail_open):
+    async def begin_load(self, number, key, lease_ms, refresh_ms, fail_open, wait_ms, deadline_ms):
         self.loaders[number] = loader = Loader()
         options = {"lease": int(lease_ms) / 1000, "refresh": int(refresh_ms) / 1000}
-        if fail_open == "true":
-            options["fail_open"] = True
-        loading = call(self.client.get_or_load, key, loader, **options)
-        self.tasks[number] = asyncio.create_task(loading)
+        options |= {"fail_open": fail_open == "true", "max_wait": int(wait_ms) / 1000 or None}
+
+        async def load(client):
+            with larder.deadline(int(deadline_ms) / 1000) if int(deadline_ms) else nullcontext():
+                return await call(client.get_or_load, key, loader, **options)
+
+        self.tasks[number] = asyncio.create_task(load(self.client))
+
+    async def begin_load_many(self, number, *keys):
+        self.loaders[number] = loader = Loader()
+
+        async def load(client):
+            return list(map((await call(client.get_or_load_many, keys, loader.many)).get, keys))
+
+        self.tasks[number] = asyncio.create_task(load(self.client))
+
+    async def loaded_keys(self, number):
+        return self.loaders[number].queries
 
     async def loader_returns(self, number, value):
         self.loaders[number].decide(value)

@@ -37,9 +37,13 @@ os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="ERROR")
 
 import cancellation  # noqa: E402
 import deadlines  # noqa: E402
+import grpc  # noqa: E402
 import holders  # noqa: E402
 import loaders  # noqa: E402
 import methods  # noqa: E402
+import near  # noqa: E402
+import outages  # noqa: E402
+import sharing  # noqa: E402
 import streams  # noqa: E402
 from clusters import (  # noqa: E402
     ROLE_TOKEN,
@@ -47,12 +51,14 @@ from clusters import (  # noqa: E402
     Fixture,
     SecureShards,
     SingleNode,
+    TwoShards,
     stopped,
 )
 from driver import Driver  # noqa: E402
 from harness.relay import Relay  # noqa: E402
 from harness.timeouts import EXIT_CODE, eventually, is_timeout, verdict  # noqa: E402
 from observer import HOUR_MS  # noqa: E402
+from proxy import Hooks, Refusal, Rpc  # noqa: E402
 from stage import LIMIT, Stage, await_changes, await_loss  # noqa: E402
 
 
@@ -90,6 +96,24 @@ def operations(stage: Stage) -> None:
     stage.each(lambda driver, key: driver.expect(f"scan {key}", f"ok {key}a {key}c"))
     stage.expect("connect missing 60000 600000", "ok")
     stage.expect("set @ 1", "error NO NO_KEYSPACE")
+
+
+def wrong_type_after_lost_attempt(stage: Stage) -> None:
+    """The session stores the refusal, so it also describes an earlier attempt."""
+
+    class BreakOnce(Hooks):
+        def before_request(self, rpc: Rpc) -> None:
+            if rpc.method == "Increment":
+                self.before_request = lambda _: None
+                raise Refusal(grpc.StatusCode.UNAVAILABLE)
+
+    def step(driver: Driver, key: str) -> None:
+        stage.observer.prepare(key)
+        stage.proxies[driver.name].hooks = BreakOnce()
+        driver.expect(f"incr {key}list", "error NO WRONG_TYPE")
+
+    stage.use_proxies()
+    stage.each(step)
 
 
 def large_value(stage: Stage) -> None:
@@ -316,6 +340,7 @@ SCENARIOS: dict[type[Fixture], list[Callable[[Stage], None]]] = {
         deadlines.short_deadlines_at_paused_node,
         deadlines.short_deadlines_behind_load_balancer,
         deadlines.short_deadlines_after_outage,
+        near.near_cache_through_failover,
     ],
     SingleNode: [
         deadlines.deadline_without_node,
@@ -328,6 +353,7 @@ SCENARIOS: dict[type[Fixture], list[Callable[[Stage], None]]] = {
         cancellation.cancel_in_new_client,
         cancellation.deadline_in_all_calls,
         cancellation.lose_each_reply,
+        wrong_type_after_lost_attempt,
         loaders.invalidated_load,
         loaders.unstorable_value,
         loaders.failed_refresh,
@@ -337,12 +363,27 @@ SCENARIOS: dict[type[Fixture], list[Callable[[Stage], None]]] = {
         loaders.node_without_keep_fill,
         loaders.fail_open,
         loaders.lease_is_never_granted,
+        sharing.shared_error,
+        sharing.callers_before_and_after_invalidation,
+        sharing.loader_gives_up,
+        sharing.bounded_wait,
+        sharing.load_many,
+        sharing.many_misses,
+        outages.fail_open_on_healthy_cluster,
+        outages.fail_open_on_slow_link,
+        outages.fail_open_after_pause_of_client,
+        near.near_cache_reads_own_writes,
+        near.near_cache_with_lagging_watch,
+        near.near_cache_limits_and_speed,
         holders.close_with_lock,
         holders.holder_is_told_first,
         streams.collections_in_range,
         streams.writes_during_scan,
         streams.many_watches,
+        # It deletes the node's data.
+        near.near_cache_through_restore,
     ],
+    TwoShards: [outages.first_shard_is_killed, outages.second_shard_is_paused],
     SecureShards: [tls_with_role, spread_keyspace, streams.rotated_token],
 }
 LONG_ONLY = [
@@ -354,6 +395,7 @@ LONG_ONLY = [
     deadlines.short_deadlines_after_outage,
     cancellation.cancel_in_new_client,
     cancellation.deadline_in_all_calls,
+    sharing.many_misses,
 ]
 
 

@@ -52,6 +52,23 @@ def is_refused(jobs: larder.Client, payload: str, error: type[Exception]) -> boo
     return True
 
 
+def check_drain(jobs: larder.Client) -> None:
+    """A job is removed only if it is still the first one, which another worker may have taken."""
+
+    def handle(payload: str) -> None:
+        handled.append(payload)
+        if payload == "b":
+            jobs.execute(job_queue.READY.take())
+
+    handled: list[str] = []
+    for payload in "abc":
+        job_queue.enqueue(jobs, payload)
+    while jobs.execute(job_queue.READY.count()):
+        with suppress(larder.LockLost):
+            job_queue.drain(jobs, handle, lambda: False)
+    assert list(dict.fromkeys(handled)) == ["a", "b", "c"], handled
+
+
 def main() -> None:
     counter, finished = CallCounter(), set()
     jobs = larder.connect(keyspace="jobs", timeout=60, interceptors=[counter])
@@ -64,6 +81,8 @@ def main() -> None:
     def dead_letters() -> list[str]:
         return [json.loads(job)["payload"] for job in jobs.execute(job_queue.DEAD.range())]
 
+    check_drain(jobs)
+    counter.calls.clear()
     assert is_refused(jobs, "x" * (2 << 20), ValueError)
     job_queue.enqueue(jobs, "orphan")
     job_queue.MAX_JOBS, limit = 1, job_queue.MAX_JOBS

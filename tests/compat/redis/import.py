@@ -274,7 +274,7 @@ def follow(source: Source, nodes: Nodes) -> None:
             writer.join()
     switched = time.monotonic()
     moving.process.send_signal(signal.SIGINT)
-    moving.ends(0)
+    assert "deletes 1 key that only Larder has (other)" in moving.ends(3)
     downtime = time.monotonic() - switched
     assert source.notifies() == "xK", source.notifies()
     assert larder(nodes, "get", "other") == "stays\n"
@@ -469,7 +469,8 @@ def cluster_follow(nodes: Shards, source: RealCluster) -> None:
         spare.set("{b}later", 1)
         moving.process.send_signal(signal.SIGINT)
         # The dead primary cannot get its setting back.
-        assert f"cannot restore notify-keyspace-events of {source.address}:{source.ports[0]}" in moving.ends(0)
+        assert f"cannot restore notify-keyspace-events of {source.address}:{source.ports[0]}" in moving.ends(3)
+        assert f"deletes {len(others)} keys that only Larder has" in moving.said
     finally:
         moving.process.kill()
     assert not ours.exists("b"), "a key of an earlier import has outlived its deletion"

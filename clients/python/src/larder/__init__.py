@@ -1,11 +1,13 @@
 """The Python client of Larder: `larder.connect()`, or `larder.aio.connect()` for asyncio."""
 
 from . import aio
-from ._blocking import Client, Lock, Stream, connect
+from ._blocking import Client, Lock, NearCache, Stream, connect
+from ._cached import CachedFunction
 from ._collections import HashKey, ListKey, SetKey, SortedSetKey
 from ._consistency import Local
 from ._deadline import deadline
 from ._settings import Options
+from ._stats import LoadStats, NearStats
 from ._streams import Change, Position
 from .errors import (
     Applied,
@@ -35,6 +37,7 @@ from .operations import (
 __all__ = [
     "Applied",
     "BatchFailed",
+    "CachedFunction",
     "Change",
     "Client",
     "Compacted",
@@ -48,11 +51,14 @@ __all__ = [
     "Increment",
     "LarderError",
     "ListKey",
+    "LoadStats",
     "Local",
     "Lock",
     "LockHeld",
     "LockLost",
     "Move",
+    "NearCache",
+    "NearStats",
     "Operation",
     "Options",
     "OutcomeUnknown",

@@ -5,7 +5,8 @@ never runs in the caller's task, so no cancellation can interrupt it.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from time import monotonic
 from typing import Any
@@ -17,6 +18,11 @@ _log = logging.getLogger("larder")
 
 # The least seconds for a job, so that it outlasts an election.
 _MIN_TIMEOUT = 10.0
+# The most requests that one call has in flight, because each may need a thread.
+WINDOW = 128
+
+# What a job does, and the job.
+Work = tuple[str, Callable[[float], Awaitable[object]]]
 
 
 class Background:
@@ -26,14 +32,28 @@ class Background:
 
     def start(self, what: str, job: Callable[[float], Awaitable[object]]) -> Any:
         """Runs a job, which gets its deadline and may be repeated. Returns the event of its end."""
-        done, deadline = self._runtime.Event(), monotonic() + self._timeout
+        return self._start_in_turn(deque([(what, job)]))
+
+    def start_all(self, jobs: Sequence[Work]) -> list[Any]:
+        """Like `start`, with a limited number at a time. All have ended once the events are set."""
+        lanes = range(min(len(jobs), WINDOW))
+        return [self._start_in_turn(deque(jobs[lane::WINDOW])) for lane in lanes]
+
+    async def attempt(self, what: str, job: Callable[[float], Awaitable[object]]) -> None:
+        """Runs a job as a step of another one."""
+        try:
+            await job(monotonic() + self._timeout)
+        except Exception as error:
+            is_expected = isinstance(error, LarderError)
+            _log.warning("could not %s: %s", what, error, exc_info=not is_expected)
+
+    def _start_in_turn(self, jobs: deque[Work]) -> Any:
+        done = self._runtime.Event()
 
         async def run() -> None:
-            try:
-                await job(deadline)
-            except Exception as error:
-                is_expected = isinstance(error, LarderError)
-                _log.warning("could not %s: %s", what, error, exc_info=not is_expected)
+            while jobs:
+                await self.attempt(*jobs[0])
+                jobs.popleft()
             self._pending.discard(done)
             done.set()
 

@@ -5,7 +5,6 @@ batch is sent as its runs of reads and of writes, in order. A run of writes that
 refuses is sent again as one Batch for each slot.
 """
 
-import binascii
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
@@ -15,6 +14,7 @@ import grpc
 
 from ._cluster import Cluster
 from ._consistency import Consistency, read_options
+from ._placement import hash_slot
 from ._status import is_busy, is_node_failure, refusal
 from ._values import encode
 from .errors import Applied, BatchFailed, LarderError, OutcomeUnknown
@@ -22,16 +22,9 @@ from .operations import Operation, Result, is_read, method_of, operation_message
 from .v1 import cache_pb2 as pb
 
 _CODES = {code.value[0]: code.name for code in grpc.StatusCode}
-_SLOTS = 16384
 # The most that a node accepts in one request.
 _MAX_OPERATIONS = 1024
 _MAX_BYTES = 4 << 20
-
-
-def hash_slot(key: bytes) -> int:
-    """The hash slot of Redis Cluster."""
-    tag, closed, _ = key.partition(b"{")[2].partition(b"}")
-    return binascii.crc_hqx(tag if tag and closed else key, 0) % _SLOTS
 
 
 class Batch:
@@ -41,12 +34,13 @@ class Batch:
         keyspace: str,
         operations: Sequence[Operation],
         consistency: Consistency,
+        deadline: float,
     ) -> None:
         self._cluster, self._operations = cluster, operations
         self._read_options = read_options(consistency)
         self._messages = [operation_message(operation, keyspace) for operation in operations]
         self._results: list[Result] = [None] * len(operations)
-        self._deadline = cluster.deadline()
+        self._deadline = deadline
 
     async def execute(self) -> list[Result]:
         for reads, run in groupby(range(len(self._operations)), self._is_read):
@@ -111,7 +105,7 @@ class Batch:
     async def _write(self, indexes: list[int]) -> None:
         try:
             request = self._request(indexes)
-            response = await self._cluster.session.write("Batch", request, self._deadline)
+            response = await self._cluster.write("Batch", request, self._deadline)
         except LarderError as error:
             slots = defaultdict(list)
             for index in indexes:

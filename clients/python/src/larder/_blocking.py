@@ -1,20 +1,24 @@
 """The blocking client: the asyncio client's methods, run by the runtime `Threads`."""
 
 import functools
+import inspect
 import json
-from collections.abc import Callable, Collection, Coroutine, Sequence
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from . import aio
 from ._binding import Binding
+from ._cached import CachedFunction
 from ._runtime import run
 from ._settings import Options, resolve
+from ._stats import LoadStats, NearStats
 from ._streams import Change, _Stream
 from .operations import Compare, Data, Duration, Entry
 
 P = ParamSpec("P")
 T = TypeVar("T")
 U = TypeVar("U")
+K = TypeVar("K", bound=Data)
 
 
 def _blocking(
@@ -68,7 +72,10 @@ class Stream(Generic[T]):
 
 
 class Lock:
-    """A lock for one holder. `with` acquires and releases it. It is not reentrant."""
+    """`with` acquires and releases the lock. It is not reentrant.
+
+    Threads may share the object: each has a lease of its own. Any other sees the latest holder.
+    """
 
     def __init__(self, inner: aio.Lock) -> None:
         self._inner = inner
@@ -97,6 +104,29 @@ class Lock:
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
         run(self._inner.__aexit__(kind, error, traceback))
+
+
+class NearCache:
+    """Keeps the values of a keyspace in this process. `with` closes it."""
+
+    def __init__(self, inner: aio.NearCache) -> None:
+        self._inner = inner
+
+    get = _blocking(aio.NearCache.get)
+
+    def stats(self) -> NearStats:
+        """How often the cache could answer."""
+        return self._inner.stats()
+
+    def close(self) -> None:
+        """Frees the values and ends the watch. Later reads go to the cluster."""
+        self._inner.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
 
 def _scan(inner: aio.Scan) -> Stream[Entry]:
@@ -129,6 +159,11 @@ class Client:
     scan = _converted(aio.Client.scan, _scan)
     watch = _converted(aio.Client.watch, _watch)
     lock = _converted(aio.Client.lock, Lock)
+    near_cache = _converted(aio.Client.near_cache, NearCache)
+
+    def stats(self) -> LoadStats:
+        """The hits, misses and loads of this client and its views, in this process."""
+        return self._inner.stats()
 
     def keyspace(self, name: str) -> Self:
         """A view of another keyspace, with the same connections. Its `close` does nothing."""
@@ -143,16 +178,48 @@ class Client:
         lease: Duration = 10,
         refresh: Duration = 0,
         fail_open: bool = False,
+        max_wait: Duration | None = None,
     ) -> bytes:
         """Returns the value. If the key is missing, one of all clients loads and stores it.
 
         `larder.aio.Client.get_or_load` describes the arguments.
         """
-        return run(
-            self._inner.get_or_load(
-                key, _coroutine(load), ttl=ttl, lease=lease, refresh=refresh, fail_open=fail_open
-            )
+        loading = self._inner.get_or_load(
+            key,
+            _coroutine(load),
+            ttl=ttl,
+            lease=lease,
+            refresh=refresh,
+            fail_open=fail_open,
+            max_wait=max_wait,
         )
+        return run(loading)
+
+    def get_or_load_many(
+        self,
+        keys: Iterable[K],
+        load: Callable[[list[K]], Mapping[K, Data]],
+        *,
+        ttl: Duration | None = None,
+        lease: Duration = 10,
+        refresh: Duration = 0,
+        fail_open: bool = False,
+        max_wait: Duration | None = None,
+    ) -> dict[K, bytes]:
+        """Like `get_or_load`, with one call of `load` for all keys that are missing.
+
+        `larder.aio.Client.get_or_load_many` has the details.
+        """
+        loading = self._inner.get_or_load_many(
+            keys,
+            _coroutine(load),
+            ttl=ttl,
+            lease=lease,
+            refresh=refresh,
+            fail_open=fail_open,
+            max_wait=max_wait,
+        )
+        return run(loading)
 
     def cached(
         self,
@@ -165,13 +232,15 @@ class Client:
         loads: Callable[[bytes], Any] = json.loads,
         fail_open: bool = False,
         ignore: Collection[str] = (),
-    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
+        max_wait: Duration | None = None,
+    ) -> Callable[[Callable[P, T]], CachedFunction[P, T]]:
         """`get_or_load` as a decorator. `key` names the function's arguments: `"user:{id}"`.
 
-        An argument that is neither in the key nor in `ignore` causes a warning.
+        An argument that is neither in the key nor in `ignore` causes a warning. The function gets
+        the attributes `key` and `invalidate`. An entry that `loads` refuses is loaded again.
         """
 
-        def decorate(function: Callable[P, T]) -> Callable[P, T]:
+        def decorate(function: Callable[P, T]) -> CachedFunction[P, T]:
             inner = self._inner.cached(
                 key,
                 ttl=ttl,
@@ -181,13 +250,18 @@ class Client:
                 loads=loads,
                 fail_open=fail_open,
                 ignore=ignore,
+                max_wait=max_wait,
             )(_coroutine(function))
 
             @functools.wraps(function)
             def cached(*args: P.args, **kwargs: P.kwargs) -> T:
                 return run(inner(*args, **kwargs))
 
-            return cached
+            def invalidate(*args: Any, **kwargs: Any) -> bool:
+                return run(inner.invalidate(*args, **kwargs))
+
+            vars(cached).update(key=inner.key, invalidate=invalidate)
+            return cast(CachedFunction[P, T], cached)
 
         return decorate
 
@@ -199,6 +273,12 @@ class Client:
 
 
 def _coroutine(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+    if inspect.iscoroutinefunction(function):
+        raise TypeError(
+            f"{getattr(function, '__name__', 'the loader')} is an `async def`, which the blocking "
+            "client cannot await; use a client from larder.aio.connect()"
+        )
+
     @functools.wraps(function)
     async def coroutine(*args: P.args, **kwargs: P.kwargs) -> T:
         return function(*args, **kwargs)

@@ -12,18 +12,21 @@ import random
 from time import monotonic
 from typing import Any
 
+from . import _fork
 from ._connection import Connection, Purpose
 from ._monitor import monitor
 from ._pool import CONNECT_STAGGER, Pool
 from ._runtime import Runtime
 from ._settings import Settings
-from ._status import BROKEN, broken, is_busy, is_node_failure, is_timeout
+from ._status import BROKEN, is_busy, is_node_failure, is_timeout, may_be_of_other_shard
 from .errors import Applied, LarderError, OutcomeUnknown, Unavailable
 
 # Seconds. A retry that has less time could only make the outcome unknown.
 _LEAST_ATTEMPT = 0.1
 # Seconds between attempts, doubled after each round through the endpoints.
 _FIRST_BACKOFF, _MAX_BACKOFF = 0.02, 0.5
+# Seconds between the checks of a call that waits for a fork.
+_FORK_POLL = 0.005
 # The errors that a session stores as the outcome of a write.
 _OUTCOMES = {
     "ANSWER_TOO_LARGE",
@@ -60,12 +63,15 @@ class Caller:
             if (connection := self.pool.ready) is None or (now := monotonic()) >= deadline:
                 attempts = attempts or Attempts(self, deadline, writes)
                 connection, now = await attempts.connect(), monotonic()
+            if now < _fork.paused_until:
+                await self.runtime.sleep(_FORK_POLL)
+                continue
             try:
                 connection.calls[id(request)] = method, request, now, retries
                 response = await self.runtime.call(
                     connection.methods[method], request, deadline - now, connection.metadata
                 )
-                connection.failing_since = 0
+                connection.failing_since, connection.has_replied = 0, True
                 return response
             except BaseException as cause:
                 if (error := connection.translate(cause)) is None:
@@ -101,7 +107,8 @@ class Attempts:
             end = min(connection.opened_at + CONNECT_STAGGER, self._deadline)
             await self.caller.runtime.wait(connection.settled, end - monotonic())
             if pool.ready is None and not pool.is_closed:
-                silence = broken(f"{connection.endpoint} has not replied")
+                message = f"{connection.endpoint} has not replied"
+                silence = LarderError(message, BROKEN, "DEADLINE_EXCEEDED")
                 await self._back_off(connection.failure or silence)
         endpoints = ", ".join(self.caller.settings.endpoints)
         message = f"the deadline passed before a request to {endpoints} was sent; allow more time"
@@ -116,6 +123,8 @@ class Attempts:
         )
         if is_timeout(error):
             self.caller.pool.abandoned(connection, sent_at)
+        elif self.caller.pool.is_sharded and may_be_of_other_shard(error):
+            connection.needs_probe = True
         elif is_node_failure(error) or has_old_token:
             self.caller.pool.discard(connection, error)
         elif not is_busy(error):

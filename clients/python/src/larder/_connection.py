@@ -13,9 +13,10 @@ from ._runtime import Runtime
 from ._settings import Settings
 from ._status import broken, from_rpc, is_node_failure
 from .errors import LarderError
-from .v1 import cache_pb2_grpc, lock_pb2_grpc
+from .v1 import cache_pb2_grpc, lock_pb2_grpc, shard_pb2_grpc
 
-_STUBS: list[Any] = [cache_pb2_grpc.CacheStub, lock_pb2_grpc.LocksStub]
+_STUBS: list[Any] = [cache_pb2_grpc.CacheStub, lock_pb2_grpc.LocksStub, shard_pb2_grpc.ShardsStub]
+_CROWD = 256
 _OPTIONS = [
     ("grpc.keepalive_time_ms", 3000),
     ("grpc.http2.max_pings_without_data", 0),
@@ -51,6 +52,7 @@ class Connection:
     def __init__(self, settings: Settings, runtime: Runtime, index: int, purpose: Purpose) -> None:
         self._runtime, self.index, self.opened_at = runtime, index, monotonic()
         self.endpoint, self.token = settings.endpoints[index], settings.token()
+        self.purpose = purpose
         self._channel = _open_channel(settings, runtime, self.endpoint, purpose)
         self.metadata: tuple[tuple[str, str], ...] = (("larder-large-values", "1"),)
         if self.token:
@@ -68,18 +70,33 @@ class Connection:
         self.failure: LarderError | None = None
         # When the first of the calls began that were abandoned since the last success, or 0.
         self.failing_since = 0.0
-        self.needs_probe = self.is_probing = self.is_monitored = self.is_closed = False
+        # Whether a call has succeeded since the monitor last cleared this.
+        self.has_replied = False
+        # The attempts of `ask`, each with whether it is more than a health check.
+        self.probes: dict[object, bool] = {}
+        self.needs_probe = self.is_monitored = self.is_closed = False
+
+    def is_crowded(self) -> bool:
+        """Whether a call may be late only because it queues behind the others."""
+        return len(self.calls) > _CROWD
 
     async def probe(self, seconds: float) -> LarderError | None:
         """The failure, unless the node replies in time."""
-        self.needs_probe, self.is_probing = False, True
+        self.needs_probe = False
+        error = await self.ask(self._check_health, b"", seconds, None)
+        return error if error and is_node_failure(error) else None
+
+    async def ask(
+        self, method: Any, request: Any, seconds: float, metadata: Any
+    ) -> LarderError | None:
+        """The error of one attempt that neither the monitor nor the pool judges."""
+        self.probes[probe := object()] = method is not self._check_health
         try:
-            await self._runtime.call(self._check_health, b"", seconds, None)
+            await self._runtime.call(method, request, seconds, metadata)
         except Exception as cause:
-            error = self.translate(cause) or broken(f"{self.endpoint}: {cause!r}")
-            return error if is_node_failure(error) else None
+            return self.translate(cause) or broken(f"{self.endpoint}: {cause!r}")
         finally:
-            self.is_probing = False
+            del self.probes[probe]
         return None
 
     def translate(self, cause: BaseException) -> LarderError | None:

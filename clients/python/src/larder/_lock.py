@@ -7,15 +7,18 @@ The lease is counted from before the call that renewed it. So it ends here no la
 cluster, unless the process or its host is suspended.
 """
 
+import asyncio
 import logging
 import math
 import threading
+from contextlib import suppress
 from time import monotonic
 from typing import Any, Literal, Self
 
 from ._binding import Binding
 from ._cluster import Cluster
-from ._deadline import DEADLINE
+from ._deadline import explicit_deadline
+from ._runtime import Asyncio
 from ._status import closed
 from ._values import Duration, milliseconds, seconds
 from .errors import LarderError, LockHeld, LockLost, OutcomeUnknown, Unavailable
@@ -38,42 +41,57 @@ _NO_TOKEN = 2**63 - 1
 
 
 class Lock:
-    """A lock for one holder. `async with` acquires and releases it. It is not reentrant."""
+    """`async with` acquires and releases the lock. It is not reentrant.
+
+    Tasks may share the object: each has a lease of its own. Any other task sees the latest holder.
+    """
 
     def __init__(
         self, binding: Binding, keyspace: str, name: bytes, ttl: float, wait: float
     ) -> None:
         self._binding, self._keyspace, self._name = binding, keyspace, name
         self._ttl, self._wait = ttl, wait
+        # The leases that are acquired and not released, by task or thread. The latest is last.
+        self._holders: dict[object, _Lease] = {}
         # Of the latest `acquire`.
-        self._lease: _Lease | None = None
-        self._state: Literal["idle", "waiting", "acquired"] = "idle"
+        self._latest: _Lease | None = None
+
+    def _holder(self) -> tuple[object, "_Lease"] | None:
+        """The caller's own lease, or else that of the latest holder."""
+        holders = list(self._holders.items())
+        own = (one for one in holders if one[0] == _owner(one[1].cluster))
+        return next(own, holders[-1] if holders else None)
+
+    @property
+    def _lease(self) -> "_Lease | None":
+        lease = holder[1] if (holder := self._holder()) else self._latest
+        return None if lease is None or lease.cluster.is_inherited else lease
 
     @property
     def token(self) -> int:
         """The fencing token, which is higher than those of all earlier holders."""
-        return self._lease.token if self._lease else 0
+        return lease.token if (lease := self._lease) else 0
 
     @property
     def held(self) -> bool:
         """Whether the lease certainly lasts at this moment."""
-        return self._lease is not None and self._lease.is_held()
+        return (lease := self._lease) is not None and lease.is_held()
 
     def is_mine(self) -> Compare:
         """The condition that this holder has the lock, for a transaction in the same keyspace."""
-        return Compare(pb.Compare(key=self._name, lock_token=self.token), self._keyspace)
+        token = self.token or _NO_TOKEN
+        return Compare(pb.Compare(key=self._name, lock_token=token), self._keyspace)
 
     async def acquire(self) -> Literal[True]:
         """Waits for the lock. Raises `LockHeld` if another client holds it for the whole wait."""
-        if self._state != "idle":
-            raise RuntimeError("this Lock is in use; call lock() for each holder")
-        lease = _Lease(self._binding.cluster(), self._keyspace, self._name, self._ttl)
-        self._lease, self._state = lease, "waiting"
+        cluster = self._binding.cluster()
+        if (own := self._holders.get(owner := _owner(cluster))) and own.cluster is cluster:
+            raise RuntimeError("this Lock is in use by its caller, and is not reentrant")
+        self._latest = lease = _Lease(cluster, self._keyspace, self._name, self._ttl)
         try:
             await lease.acquire(self._wait)
-            self._state = "acquired"
+            self._holders[owner] = self._latest = lease
         except BaseException as error:
-            self._state = "idle"
             lease.give_up()
             if isinstance(error, LockHeld):
                 await lease.wait_freed()
@@ -88,9 +106,9 @@ class Lock:
         await self._release(waits=True)
 
     async def _release(self, waits: bool) -> None:
-        if self._state != "acquired" or (lease := self._lease) is None:
+        if (holder := self._holder()) is None or not (lease := self._holders.pop(holder[0], None)):
             return
-        self._state, was_held = "idle", lease.is_held()
+        was_held = lease.is_held()
         if not lease.cluster.is_inherited:
             lease.give_up()
             if waits:
@@ -107,7 +125,7 @@ class Lock:
     async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is released or may be lost. False after `timeout` seconds."""
         end = math.inf if timeout is None else monotonic() + seconds(timeout)
-        end = min(end, DEADLINE.get() or end)
+        end = min(end, explicit_deadline() or end)
         while (lease := self._lease) and lease.is_held() and monotonic() < end:
             await lease.cluster.runtime.wait(lease.ended, min(end, lease.held_until) - monotonic())
         return not self.held
@@ -124,6 +142,14 @@ class Lock:
             # The block's own exception says more.
             if error is None:
                 raise
+
+
+def _owner(cluster: Cluster) -> object:
+    """The caller's task, or its thread or greenlet."""
+    if isinstance(cluster.runtime, Asyncio):
+        with suppress(RuntimeError):
+            return asyncio.current_task()
+    return threading.get_ident()
 
 
 class _Lease:
@@ -147,7 +173,7 @@ class _Lease:
 
     async def acquire(self, wait: float) -> None:
         self.cluster.leases.add(self.give_up)
-        if deadline := DEADLINE.get():
+        if deadline := explicit_deadline():
             left = max(deadline - monotonic(), 0)
             wait = min(wait, left - min(left / 3, _REPLY_MARGIN))
         end = monotonic() + wait
@@ -188,7 +214,7 @@ class _Lease:
         # If the client is closed meanwhile, it must stay connected until it has freed the lock.
         with cluster.background.expecting():
             deadline = cluster.deadline()
-            response = await cluster.session.write("Lock", request, deadline, self._undo_join)
+            response = await cluster.write("Lock", request, deadline, self._undo_join)
             self.token = response.token
             if self.ended.is_set():
                 self.give_up()
@@ -213,7 +239,7 @@ class _Lease:
         cluster = self.cluster
         wait = max(min(left, self._ttl / _RENEWALS, _LONGEST_WAIT, cluster.timeout / 2), 0)
         request = self._request(self.token, milliseconds(wait))
-        deadline = DEADLINE.get() or cluster.deadline() + wait
+        deadline = explicit_deadline() or cluster.deadline() + wait
         return await cluster.call_waiting("Lock", request, deadline)
 
     async def _renew(self) -> None:
@@ -258,7 +284,7 @@ class _Lease:
     async def _unlock(self, deadline: float) -> None:
         try:
             request = lock_pb2.UnlockRequest(token=self.token, **self._address)
-            await self.cluster.session.write("Unlock", request, deadline)
+            await self.cluster.write("Unlock", request, deadline)
         except LarderError as error:
             if error.reason != "NOT_HELD":
                 raise

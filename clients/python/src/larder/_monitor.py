@@ -15,7 +15,7 @@ from time import monotonic
 
 from ._connection import CallInFlight, Connection
 from ._pool import Pool
-from ._status import BROKEN, broken
+from ._status import BROKEN, broken, is_timeout
 
 # All in seconds.
 _TICK = 0.25
@@ -54,8 +54,14 @@ def monitor(pool: Pool) -> None:
 
 def _needs_attention(pool: Pool, connection: Connection) -> bool:
     if connection.failure:
-        return not connection.streams
+        return not (connection.streams or _is_kept(pool, connection))
     return connection is pool.ready and (connection.needs_probe or _age(connection) > _LATE)
+
+
+def _is_kept(pool: Pool, connection: Connection) -> bool:
+    """The breaker asks a failed connection until another one is ready, and awaits its reply."""
+    is_asked = connection is pool.last_ready or any(connection.probes.copy().values())
+    return is_asked and not connection.calls
 
 
 def _age(connection: Connection) -> float:
@@ -68,11 +74,16 @@ async def _attend(pool: Pool, connection: Connection) -> None:
     try:
         if connection.failure:
             await _drain(pool, connection)
-            await pool.close_connection(connection)
-        elif _age(connection) > _OVERDUE and not pool.purpose.waits:
+            if not _is_kept(pool, connection):
+                await pool.close_connection(connection)
+        elif _age(connection) > _OVERDUE and not (pool.purpose.waits or connection.is_crowded()):
             pool.discard(connection, broken(f"{connection.endpoint} has not finished a call"))
-        elif failure := await connection.probe(_PROBE_TIMEOUT):
-            pool.discard(connection, failure)
+        else:
+            connection.has_replied = False
+            failure = await connection.probe(_PROBE_TIMEOUT)
+            # A probe queues too, and any reply shows as much as its own.
+            if failure and not (is_timeout(failure) and connection.has_replied):
+                pool.discard(connection, failure)
     finally:
         connection.is_monitored = False
 

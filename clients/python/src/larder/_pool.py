@@ -15,11 +15,11 @@ import threading
 from functools import partial
 from time import monotonic
 
-from . import _fork
+from . import _descriptors, _fork
 from ._connection import Connection, Purpose
 from ._runtime import Runtime
 from ._settings import Settings
-from ._status import broken, closed
+from ._status import broken, closed, is_timeout
 from .errors import LarderError
 
 _log = logging.getLogger("larder")
@@ -41,8 +41,14 @@ class Pool:
         self._latest: Connection | None = None
         self._open: set[Connection] = set()
         self.is_closed = False
+        # With several shards, only probes tell a failed node from a failed shard behind it.
+        self.is_sharded = False
+        # Whether the latest attempt to connect has failed by an error, and not by its timeout.
+        self.is_refused = False
         # The connection in use, whose node has replied. Calls read it without the mutex.
         self.ready: Connection | None = None
+        # The connection that was ready last. Its link may only be slow.
+        self.last_ready: Connection | None = None
 
     def connections(self) -> list[Connection]:
         return list(self._open)
@@ -68,11 +74,14 @@ class Pool:
 
     async def _establish(self, connection: Connection) -> None:
         failure = await connection.probe(_CONNECT_TIMEOUT)
+        _descriptors.connected()
         settled = [connection]
         with self._mutex:
+            if connection.failure is None:
+                self.is_refused = failure is not None and not is_timeout(failure)
             connection.failure = connection.failure or failure
             if connection.failure is None:
-                self.ready = self._latest = connection
+                self.ready = self.last_ready = self._latest = connection
                 settled = self.connections()
                 for other in settled:
                     if other is not connection and other.failure is None:
@@ -92,7 +101,7 @@ class Pool:
     def abandoned(self, connection: Connection, sent_at: float) -> None:
         """Notes a call that timed out or was cancelled. One short call says little of its node."""
         connection.needs_probe = True
-        if not self.purpose.waits:
+        if not (self.purpose.waits or self.is_sharded or connection.is_crowded()):
             connection.failing_since = connection.failing_since or sent_at
             if monotonic() - connection.failing_since > _MAX_FAILING:
                 self.discard(connection, broken(f"{connection.endpoint} does not reply in time"))
@@ -103,7 +112,7 @@ class Pool:
 
     async def close(self) -> None:
         with self._mutex:
-            self.is_closed, self.ready, self._latest = True, None, None
+            self.is_closed, self.ready, self.last_ready, self._latest = True, None, None, None
             for connection in self.connections():
                 connection.failure = closed()
         for connection in self.connections():

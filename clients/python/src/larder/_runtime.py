@@ -18,15 +18,19 @@ from typing import Any, Protocol, TypeVar
 
 import grpc
 
+from ._descriptors import is_uwsgi_master
 from ._status import broken
 
 T = TypeVar("T")
 Job = Callable[[], Coroutine[Any, Any, None]]
+Verdict = Callable[[], Awaitable[bool]]
 
 # The most threads for the jobs of one `gather`.
 _MAX_THREADS = 16
 # Seconds for closing a blocking channel.
 _CLOSE_TIMEOUT = 1.0
+# Seconds for which a thread waits for another job. Starting one costs as much as a call.
+_IDLE_TIMEOUT = 1.0
 
 
 class Runtime(Protocol):
@@ -57,6 +61,14 @@ class Runtime(Protocol):
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         """Whether the mutex was acquired in time."""
 
+    async def unless(
+        self, call: Callable[[float], Awaitable[T]], deadline: float, late: float, gives_up: Verdict
+    ) -> T | None:
+        """Calls `call` with a deadline, and `gives_up` if it is late. None if that returns true.
+
+        A blocking call cannot be left, so its deadline is `late` instead.
+        """
+
     def spawn(self, job: Job, *, traced: bool = True, essential: bool = False) -> None:
         """Runs a job in the background, where the caller's cancellation does not reach it.
 
@@ -81,9 +93,24 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a coroutine of the blocking client never suspends")
 
 
+def is_interruption(cause: BaseException) -> bool:
+    """Whether the exception may have come from outside, to end the running task or thread."""
+    if isinstance(cause, asyncio.CancelledError):
+        with suppress(RuntimeError):  # No event loop runs.
+            return (task := asyncio.current_task()) is None or task.cancelling() > 0
+        return False
+    if isinstance(cause, SystemExit):  # A signal handler may raise it.
+        return threading.current_thread() is threading.main_thread()
+    packages = {one.__module__.partition(".")[0] for one in type(cause).__mro__}
+    is_gevents = not packages.isdisjoint(["gevent", "greenlet"])
+    return is_gevents or isinstance(cause, KeyboardInterrupt | GeneratorExit)
+
+
 def blocking_runtime() -> Runtime:
     monkey = sys.modules.get("gevent.monkey")
-    return Greenlets() if monkey and monkey.is_module_patched("threading") else Threads()
+    if monkey and monkey.is_module_patched("threading"):
+        return Greenlets()
+    return UwsgiMaster() if is_uwsgi_master() else Threads()
 
 
 class Threads:
@@ -93,6 +120,9 @@ class Threads:
         # Not at import, because gevent may replace them later.
         self.Event: Any = threading.Event
         self.Mutex: Any = threading.Lock
+        # For each idle thread, the mutex that wakes it, and the list in which it expects its job.
+        self._idle: list[tuple[Any, list[Callable[[], None]]]] = []
+        self._idle_timeout = _IDLE_TIMEOUT
 
     def open(self, factory: Any, arguments: Sequence[Any], interceptors: Sequence[Any]) -> Any:
         return grpc.intercept_channel(factory(*arguments), *interceptors)
@@ -126,9 +156,20 @@ class Threads:
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         return bool(mutex.acquire(timeout=max(seconds, 0)))
 
+    async def unless(
+        self, call: Callable[[float], Awaitable[T]], deadline: float, late: float, gives_up: Verdict
+    ) -> T | None:
+        return await call(min(deadline, late))
+
     def spawn(self, job: Job, *, traced: bool = True, essential: bool = False) -> None:
         context = copy_context() if traced else Context()
-        thread = threading.Thread(target=lambda: context.run(run, job()), daemon=True)
+        work: list[Callable[[], None]] = [lambda: context.run(run, job())]
+        with suppress(IndexError):
+            wake, expected = self._idle.pop()
+            expected += work
+            wake.release()
+            return
+        thread = threading.Thread(target=self._work, args=[work], daemon=True)
         thread.name = "larder"
         try:
             thread.start()
@@ -137,6 +178,18 @@ class Threads:
             if not essential:
                 raise
             context.run(run, job())
+
+    def _work(self, work: list[Callable[[], None]]) -> None:
+        wake = self.Mutex()
+        wake.acquire()
+        while True:
+            work.pop()()
+            self._idle.append((wake, work))
+            if not wake.acquire(timeout=self._idle_timeout):
+                with suppress(ValueError):  # A job has just come.
+                    self._idle.remove((wake, work))
+                    return
+                wake.acquire()
 
     def every(self, seconds: float, tick: Callable[[], bool]) -> None:
         async def repeat() -> None:
@@ -154,6 +207,46 @@ class Threads:
             list(threads.map(lambda context, job: context.run(run, job()), contexts, jobs))
         finally:
             threads.shutdown(wait=False, cancel_futures=True)
+
+
+class UwsgiMaster(Threads):
+    """The blocking client before uWSGI forks, where no thread idles or ticks between calls.
+
+    uWSGI releases the GIL and then forks without Python's hooks. If another thread has taken the
+    GIL at that moment, the worker waits for it for ever.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._idle_timeout = 0
+        self._ticks: dict[Callable[[], bool], float] = {}
+
+    def every(self, seconds: float, tick: Callable[[], bool]) -> None:
+        self._ticks[tick] = seconds
+
+    async def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Any:
+        if not is_uwsgi_master():
+            # Without `--master`, this process has become the first worker.
+            self._idle_timeout, ticks, self._ticks = _IDLE_TIMEOUT, self._ticks, {}
+            for tick, seconds in list(ticks.items()):
+                super().every(seconds, tick)
+            return method(request, timeout, metadata)
+        done = self.Event()
+        thread = threading.Thread(target=self._tick, args=[done], name="larder", daemon=True)
+        with suppress(RuntimeError):  # The process is ending.
+            thread.start()
+        try:
+            return method(request, timeout, metadata)
+        finally:
+            done.set()
+            if thread.is_alive():
+                thread.join()
+
+    def _tick(self, done: Any) -> None:
+        while self._ticks and not done.wait(min(self._ticks.copy().values(), default=0)):
+            for tick in self._ticks.copy():
+                if not tick():
+                    self._ticks.pop(tick, None)
 
 
 class Greenlets(Threads):
@@ -194,6 +287,44 @@ def _cancel_after(stream: Any, seconds: float, wait: Callable[[], T]) -> T:
     return result
 
 
+class _Event:
+    """Like asyncio's, but a wait that times out raises nothing, and so leaves no cyclic garbage."""
+
+    __slots__ = ("_is_set", "_waiters")
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiters: dict[asyncio.Future[bool], None] = {}
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def set(self) -> None:
+        self._is_set = True
+        for waiter in self._waiters:
+            _resolve(waiter, True)
+
+    def clear(self) -> None:
+        self._is_set = False
+
+    async def wait(self, seconds: float) -> bool:
+        if self._is_set:
+            return True
+        loop = asyncio.get_running_loop()
+        self._waiters[waiter := loop.create_future()] = None
+        timer = loop.call_later(seconds, _resolve, waiter, False)
+        try:
+            return bool(await waiter)
+        finally:
+            timer.cancel()
+            del self._waiters[waiter]
+
+
+def _resolve(waiter: asyncio.Future[bool], is_set: bool) -> None:
+    if not waiter.done():
+        waiter.set_result(is_set)
+
+
 class Asyncio:
     """The runtime of the running event loop.
 
@@ -202,7 +333,7 @@ class Asyncio:
     """
 
     channels: Any = grpc.aio
-    Event: Any = asyncio.Event
+    Event: Any = _Event
     Mutex: Any = asyncio.Lock
 
     def __init__(self) -> None:
@@ -243,10 +374,33 @@ class Asyncio:
         await asyncio.sleep(seconds)
 
     async def wait(self, event: Any, seconds: float) -> bool:
-        return await _within(event.wait(), seconds)
+        return bool(await event.wait(seconds))
 
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         return await _within(mutex.acquire(), seconds)
+
+    async def unless(
+        self, call: Callable[[float], Awaitable[T]], deadline: float, late: float, gives_up: Verdict
+    ) -> T | None:
+        async def judge() -> None:
+            if await gives_up():
+                scope.reschedule(self._loop.time())
+
+        judges: list[asyncio.Task[None]] = []
+        timer = self._loop.call_later(
+            late - time.monotonic(), lambda: judges.append(self._loop.create_task(judge()))
+        )
+        try:
+            async with asyncio.timeout(None) as scope:
+                return await call(deadline)
+        except TimeoutError:
+            if not scope.expired():
+                raise
+            return None
+        finally:
+            timer.cancel()
+            for task in judges:
+                task.cancel()
 
     def spawn(self, job: Job, *, traced: bool = True, essential: bool = False) -> None:
         def ended(task: asyncio.Task[None]) -> None:

@@ -68,6 +68,11 @@ def is_node_failure(error: LarderError) -> bool:
     return error.code in _PASSING_CODES
 
 
+def may_be_of_other_shard(error: LarderError) -> bool:
+    """Whether a healthy node replies like this if the shard of the key has no quorum."""
+    return error.code in ("UNAVAILABLE", "UNKNOWN") and error.reason not in (BROKEN, "SHUTDOWN")
+
+
 def is_timeout(error: LarderError) -> bool:
     return error.code == "DEADLINE_EXCEEDED"
 

@@ -11,7 +11,7 @@ from ._calls import Attempts
 from ._cluster import Cluster, Slot
 from ._connection import Connection, Purpose
 from ._consistency import needs_quorum
-from ._deadline import DEADLINE
+from ._deadline import explicit_deadline
 from ._status import BROKEN, broken
 from .errors import LarderError, Unavailable
 from .operations import Entry, entry_of
@@ -196,7 +196,7 @@ class Watch(_Stream[Change]):
     async def begin(self) -> None:
         """Receives all present keys first, because a stream cannot resume among them."""
         try:
-            while not self._has_begun:
+            while not (self._has_begun or self._done):
                 await self._receive()
         except BaseException:
             self.close()
@@ -209,7 +209,7 @@ class Watch(_Stream[Change]):
         self._ping_timeouts += error.reason == BROKEN and "ping timeout" in str(error)
 
     def _deadline(self, cluster: Cluster) -> float:
-        return (DEADLINE.get() or math.inf) if self._has_begun else cluster.deadline()
+        return (explicit_deadline() or math.inf) if self._has_begun else cluster.deadline()
 
     def _longest_silence(self) -> float:
         return _SLOW_RESPONSE if self._is_slow else math.inf

@@ -36,6 +36,8 @@ def milliseconds(duration: Duration) -> int:
 
 
 def ttl_ms(ttl: Duration | None) -> int | None:
+    if ttl is not None and not 0 < seconds(ttl) <= MAX_TTL_MS / 1000:
+        raise ValueError(f"the TTL is {ttl}; give one above 0 and up to 100 years, or None")
     return None if ttl is None else milliseconds(ttl)
 
 

@@ -2,25 +2,30 @@
 
 import functools
 import json
+import logging
 import math
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
-from typing import Any, ParamSpec, Self, TypeVar, Unpack
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from time import monotonic
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast
 
 from ._batch import Batch
 from ._binding import Binding
+from ._cached import CachedCoroutine as CachedCoroutine
 from ._consistency import Consistency as Consistency
 from ._consistency import read_options
-from ._fill import Fill
-from ._key_format import key_format
+from ._deadline import explicit_deadline
+from ._fill import Fill, FillOptions, Loader, fill_options
+from ._key_format import KeyFormat
 from ._lock import Lock
+from ._near import NearCache, NearOptions
 from ._settings import Options, resolve
+from ._stats import LoadStats
 from ._streams import Position, Scan, Watch
-from ._values import MAX_TTL_MS, Data, Duration, encode, keyspace_name, milliseconds, seconds
+from ._values import Data, Duration, encode, keyspace_name, seconds
 from .operations import (
     Compare,
     Delete,
     Entry,
-    Get,
     Increment,
     Operation,
     Result,
@@ -37,10 +42,13 @@ from .operations import (
 )
 from .v1 import cache_pb2 as pb
 
-__all__ = ["Client", "Lock", "Scan", "Watch", "connect"]
+__all__ = ["Client", "Lock", "NearCache", "Scan", "Watch", "connect"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
+K = TypeVar("K", bound=Data)
+
+_log = logging.getLogger("larder")
 
 
 def connect(endpoints: str | Sequence[str] | None = None, **options: Unpack[Options]) -> "Client":
@@ -71,12 +79,15 @@ class Client:
         return entry_of(encode(key), response) if response.found else None
 
     def _get(self, key: Data, consistency: Consistency) -> Awaitable[pb.GetResponse]:
-        cluster, request = self._binding.cluster(), pb.GetRequest(key=encode(key))
+        # Each call of a function here costs a Get about a percent, so two of them are inlined.
+        cluster = self._binding.cluster()
+        request = pb.GetRequest(key=key if type(key) is bytes else encode(key))
+        deadline = explicit_deadline() or monotonic() + cluster.timeout
         if self._keyspace:
             request.keyspace = self._keyspace
         if consistency == "linearizable":
-            return cluster.calls.call("Get", request, cluster.deadline())
-        return cluster.read("Get", request, read_options(consistency), cluster.deadline())
+            return cluster.calls.call("Get", request, deadline)
+        return cluster.read("Get", request, read_options(consistency), deadline)
 
     async def execute(
         self, operation: Returning[T], *, consistency: Consistency = "linearizable"
@@ -85,7 +96,7 @@ class Client:
         cluster, options = self._binding.cluster(), read_options(consistency)
         request = operation.request(self._keyspace)
         if hasattr(request, "session"):
-            response = await cluster.write(method_of(request), request)
+            response = await cluster.write(method_of(request), request, cluster.deadline())
         else:
             response = await cluster.read(method_of(request), request, options, cluster.deadline())
         result: T = operation.result(response)
@@ -137,7 +148,8 @@ class Client:
         In a spread keyspace, the order holds within a hash slot. Raises `BatchFailed` if any
         operation fails.
         """
-        batch = Batch(self._binding.cluster(), self._keyspace, list(operations), consistency)
+        cluster, operations = self._binding.cluster(), list(operations)
+        batch = Batch(cluster, self._keyspace, operations, consistency, cluster.deadline())
         return await batch.execute()
 
     async def txn(
@@ -160,9 +172,10 @@ class Client:
         if all(map(is_read, (*request.then, *request.otherwise))):
             response = await cluster.calls.call("Txn", request, cluster.deadline())
         else:
-            response = await cluster.write("Txn", request)
+            response = await cluster.write("Txn", request, cluster.deadline())
         branch = then if response.succeeded else otherwise
-        return TxnResult(response.succeeded, list(map(result_in, branch, response.results)))
+        results = map(result_in, branch, response.results, strict=True)
+        return TxnResult(response.succeeded, list(results))
 
     def scan(
         self,
@@ -233,23 +246,62 @@ class Client:
         lease: Duration = 10,
         refresh: Duration = 0,
         fail_open: bool = False,
+        max_wait: Duration | None = None,
     ) -> bytes:
         """Returns the value. If the key is missing, one of all clients loads and stores it.
 
         The other clients wait. If the loader's process dies, one of them takes over after `lease`.
         A key that expires within `refresh` is loaded early. `load` runs at most once, and its value
-        is returned even if it cannot be stored. With `fail_open`, `load` also runs if no node
-        replies in time.
+        is returned even if it cannot be stored. Its value or its error also goes to this client's
+        other callers that asked before it began.
+
+        With `fail_open`, `load` also runs while the key's shard is down. `max_wait` limits the wait
+        for other processes, including the nodes: then the call raises `Unavailable`.
         """
-        get = Get(key).request(self._keyspace)
-        get.fill.lease_ms, get.fill.refresh_ms = milliseconds(lease), milliseconds(refresh)
-        if get.fill.lease_ms < 1:
-            raise ValueError(f"the lease is {lease}; give one above 0")
-        store = Set(key, b"", ttl=ttl).request(self._keyspace)
-        # The node's refusal would only be logged, because the caller gets the loaded value.
-        if ttl is not None and not 0 < store.ttl_ms <= MAX_TTL_MS:
-            raise ValueError(f"the TTL is {ttl}; give one above 0 and up to 100 years, or None")
-        return await Fill(self._binding.cluster(), get, store).get_or_load(load, fail_open)
+        options = fill_options(ttl, lease, refresh, fail_open, max_wait)
+        return await self._get_or_load(encode(key), load, options)
+
+    async def _get_or_load(
+        self, key: bytes, load: Callable[[], Awaitable[Data]], options: FillOptions
+    ) -> bytes:
+        async def load_one(_: list[bytes]) -> dict[bytes, bytes]:
+            return {key: encode(await load())}
+
+        return (await self._fill(options, load_one).values([key], may_lack=False))[key]
+
+    def _fill(self, options: FillOptions, load: Loader) -> Fill:
+        binding = self._binding
+        return Fill(binding.cluster(), self._keyspace, options, load, binding.counters())
+
+    async def get_or_load_many(
+        self,
+        keys: Iterable[K],
+        load: Callable[[list[K]], Awaitable[Mapping[K, Data]]],
+        *,
+        ttl: Duration | None = None,
+        lease: Duration = 10,
+        refresh: Duration = 0,
+        fail_open: bool = False,
+        max_wait: Duration | None = None,
+    ) -> dict[K, bytes]:
+        """Like `get_or_load`, with one call of `load` for all keys that are missing.
+
+        A key that `load` leaves out is neither stored nor returned. Keys that another caller loads
+        are awaited afterwards. If that caller stores none, `load` is called again for them.
+        """
+        if isinstance(keys, str | bytes):
+            raise TypeError("get_or_load_many takes several keys; pass a list, or call get_or_load")
+        options = fill_options(ttl, lease, refresh, fail_open, max_wait)
+        given = {encode(key): key for key in keys}
+
+        async def load_many(missing: list[bytes]) -> dict[bytes, bytes]:
+            loaded = await load([given[key] for key in missing])
+            if not isinstance(loaded, Mapping):
+                raise TypeError(f"the loader returned a {type(loaded).__name__}; return a dict")
+            return {encode(key): encode(value) for key, value in loaded.items()}
+
+        values = await self._fill(options, load_many).values(list(given), may_lack=True)
+        return {key: values[name] for name, key in given.items() if name in values}
 
     def cached(
         self,
@@ -262,30 +314,63 @@ class Client:
         loads: Callable[[bytes], Any] = json.loads,
         fail_open: bool = False,
         ignore: Collection[str] = (),
-    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
+        max_wait: Duration | None = None,
+    ) -> Callable[[Callable[P, Awaitable[T]]], CachedCoroutine[P, T]]:
         """`get_or_load` as a decorator. `key` names the function's arguments: `"user:{id}"`.
 
-        An argument that is neither in the key nor in `ignore` causes a warning.
+        An argument that is neither in the key nor in `ignore` causes a warning. The function gets
+        the attributes `key` and `invalidate`. An entry that `loads` refuses is loaded again.
         """
+        options = fill_options(ttl, lease, refresh, fail_open, max_wait)
 
-        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-            key_of = key_format(key, function, ignore)
+        def decorate(function: Callable[P, Awaitable[T]]) -> CachedCoroutine[P, T]:
+            keys = KeyFormat(key, function, ignore)
 
             @functools.wraps(function)
-            async def cached(*args: P.args, **kwargs: P.kwargs) -> T:
+            async def cached(*args: P.args, **kwargs: P.kwargs) -> Any:
+                name, has_loaded = encode(keys.of_call(*args, **kwargs)), False
+
                 async def load() -> Data:
+                    nonlocal has_loaded
+                    has_loaded = True
                     return dumps(await function(*args, **kwargs))
 
-                name = key_of(*args, **kwargs)
-                value = await self.get_or_load(
-                    name, load, ttl=ttl, lease=lease, refresh=refresh, fail_open=fail_open
-                )
-                result: T = loads(value)
-                return result
+                value = await self._get_or_load(name, load, options)
+                try:
+                    return loads(value)
+                except Exception as error:
+                    if has_loaded:
+                        raise
+                    _log.warning("loading %r again, because it does not parse: %r", name, error)
+                # Another caller may have replaced the entry by now.
+                entry = await self.get_entry(name)
+                if entry and entry.value == value:
+                    await self.txn([Compare.version(name, "==", entry.version)], [Delete(name)])
+                return loads(await self._get_or_load(name, load, options))
 
-            return cached
+            async def invalidate(*args: Any, **kwargs: Any) -> bool:
+                return await self.delete(keys.of_some(*args, **kwargs))
+
+            vars(cached).update(key=keys.of_some, invalidate=invalidate)
+            return cast(CachedCoroutine[P, T], cached)
 
         return decorate
+
+    def stats(self) -> LoadStats:
+        """The hits, misses and loads of this client and its views, in this process."""
+        counts = self._binding.counters()
+        return LoadStats(counts.hits, counts.misses, counts.loads, counts.load_errors)
+
+    def near_cache(
+        self, prefix: Data = b"", *, capacity: int = 64 << 20, max_staleness: Duration = 1
+    ) -> NearCache:
+        """Keeps up to `capacity` bytes of the keys with this prefix in the process.
+
+        A value includes every write that was acknowledged `max_staleness` ago, and every write of
+        this client. In a spread keyspace, the prefix needs a whole hash tag.
+        """
+        options = NearOptions(self._keyspace, encode(prefix), capacity, seconds(max_staleness))
+        return NearCache(self._binding, options)
 
     async def close(self) -> None:
         """Closes the session and the connections, also for the views from `keyspace`.

@@ -147,7 +147,7 @@ class Touch(Returning[bool]):
         elif self.extend:
             request.extend_ms = milliseconds(self.ttl)
         else:
-            request.set_ttl_ms = milliseconds(self.ttl)
+            request.set_ttl_ms = ttl_ms(self.ttl) or 0
         return request
 
     def result(self, response: pb.TouchResponse) -> bool:

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +30,9 @@ type loader struct {
 	decided chan struct{}
 	value   []byte
 	err     error
+
+	mutex   sync.Mutex
+	queries []any
 }
 
 func (l *loader) decide(value []byte, err error) {
@@ -43,6 +48,20 @@ func (l *loader) load(ctx context.Context) ([]byte, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+func (l *loader) loadMany(ctx context.Context, keys []string) (map[string][]byte, error) {
+	l.mutex.Lock()
+	l.queries = append(l.queries, strings.Join(keys, ","))
+	l.mutex.Unlock()
+	value, err := l.load(ctx)
+	rows := map[string][]byte{}
+	for _, key := range keys {
+		if !strings.HasSuffix(key, "none") {
+			rows[key] = value
+		}
+	}
+	return rows, err
 }
 
 func begin(deadline time.Duration, run func(context.Context) ([]any, error)) *backgroundCall {
@@ -92,13 +111,30 @@ func (d *driver) executeInBackground(command string, args []string) (words []any
 	case "begin-load":
 		options := larder.LoadOptions{
 			Lease: millis(args[2]), Refresh: millis(args[3]), FailOpen: args[4] == "true",
+			MaxWait: millis(args[5]),
 		}
 		waiting := &loader{decided: make(chan struct{})}
-		d.background[args[0]] = begin(0, func(ctx context.Context) ([]any, error) {
+		d.background[args[0]] = begin(millis(args[6]), func(ctx context.Context) ([]any, error) {
 			value, err := client.GetOrLoad(ctx, args[1], options, waiting.load)
 			return one(string(value), err)
 		})
 		d.background[args[0]].loader = waiting
+	case "begin-load-many":
+		waiting, keys := &loader{decided: make(chan struct{})}, args[1:]
+		d.background[args[0]] = begin(0, func(ctx context.Context) (words []any, err error) {
+			values, err := client.GetOrLoadMany(ctx, keys, larder.LoadOptions{}, waiting.loadMany)
+			for _, key := range keys {
+				value, found := values[key]
+				words = append(words, valueOf(larder.Item{Found: found, Value: value}))
+			}
+			return words, err
+		})
+		d.background[args[0]].loader = waiting
+	case "loaded-keys":
+		loader := d.background[args[0]].loader
+		loader.mutex.Lock()
+		defer loader.mutex.Unlock()
+		return slices.Clone(loader.queries), nil
 	case "loader-returns":
 		d.background[args[0]].loader.decide([]byte(args[1]), nil)
 	case "loader-fails":

@@ -69,6 +69,22 @@ func calls(ctx context.Context, c *larder.Client, prefix string) map[string]func
 		"lock":     func() error { return unlock(c.Lock(ctx, prefix+"lock", time.Hour)) },
 		"lock:try": func() error { return unlock(c.TryLock(ctx, prefix+"lock", time.Hour)) },
 
+		"near_cache": func() error {
+			near, err := c.NearCache(ctx, larder.NearOptions{Prefix: value})
+			if err != nil {
+				return err
+			}
+			defer near.Close()
+			return errorOf(near.Get(ctx, value))
+		},
+		"get_or_load_many": func() error {
+			keys := []string{prefix + "missing", value}
+			return errorOf(c.GetOrLoadMany(ctx, keys, larder.LoadOptions{Lease: time.Hour},
+				func(context.Context, []string) (map[string][]byte, error) {
+					return map[string][]byte{keys[0]: []byte("loaded")}, nil
+				}))
+		},
+
 		"get_or_load":         func() error { return load("missing", 0, nil) },
 		"get_or_load:failing": func() error { return load("missing", 0, errLoader) },
 		"get_or_load:refresh": func() error { return load("stale", time.Hour, nil) },

@@ -23,6 +23,7 @@ var ctx = context.Background()
 
 type driver struct {
 	client     *larder.Client
+	near       *larder.NearCache
 	locks      map[string]*larder.Lock
 	background map[string]*backgroundCall
 
@@ -159,7 +160,7 @@ func (d *driver) execute(command string, args []string) (words []any, err error)
 		}
 		return one(string(value), err)
 	}
-	return d.executeInBackground(command, args)
+	return d.executeLoad(command, args)
 }
 
 func (d *driver) connect(keyspace string, timeout, idle time.Duration) error {

@@ -137,7 +137,7 @@ class KeepFillRequest(_message.Message):
     fill_token: int
     lease_ms: int
     end: bool
-    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., fill_token: _Optional[int] = ..., lease_ms: _Optional[int] = ..., end: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., fill_token: _Optional[int] = ..., lease_ms: _Optional[int] = ..., end: _Optional[bool] = ...) -> None: ...
 
 class KeepFillResponse(_message.Message):
     __slots__ = ("header",)
@@ -161,7 +161,7 @@ class GetResponse(_message.Message):
     ttl_ms: int
     hash: Hash
     fill_token: int
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., found: bool = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., hash: _Optional[_Union[Hash, _Mapping]] = ..., fill_token: _Optional[int] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., found: _Optional[bool] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., hash: _Optional[_Union[Hash, _Mapping]] = ..., fill_token: _Optional[int] = ...) -> None: ...
 
 class Hash(_message.Message):
     __slots__ = ("fields",)
@@ -187,7 +187,7 @@ class Condition(_message.Message):
     if_present: bool
     if_version: int
     fill_token: int
-    def __init__(self, if_absent: bool = ..., if_present: bool = ..., if_version: _Optional[int] = ..., fill_token: _Optional[int] = ...) -> None: ...
+    def __init__(self, if_absent: _Optional[bool] = ..., if_present: _Optional[bool] = ..., if_version: _Optional[int] = ..., fill_token: _Optional[int] = ...) -> None: ...
 
 class Element(_message.Message):
     __slots__ = ("value", "score", "name")
@@ -287,7 +287,7 @@ class TakeRequest(_message.Message):
     count: int
     to: bytes
     session: Session
-    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., type: _Optional[_Union[ElementsType, str]] = ..., last: bool = ..., count: _Optional[int] = ..., to: _Optional[bytes] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., type: _Optional[_Union[ElementsType, str]] = ..., last: _Optional[bool] = ..., count: _Optional[int] = ..., to: _Optional[bytes] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
 
 class LookRequest(_message.Message):
     __slots__ = ("key", "keyspace", "read", "type", "part", "members", "rank", "count_only", "reverse", "limit")
@@ -311,7 +311,7 @@ class LookRequest(_message.Message):
     count_only: bool
     reverse: bool
     limit: int
-    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., read: _Optional[_Union[ReadOptions, _Mapping]] = ..., type: _Optional[_Union[ElementsType, str]] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., members: _Optional[_Union[ElementList, _Mapping]] = ..., rank: _Optional[bytes] = ..., count_only: bool = ..., reverse: bool = ..., limit: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., read: _Optional[_Union[ReadOptions, _Mapping]] = ..., type: _Optional[_Union[ElementsType, str]] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., members: _Optional[_Union[ElementList, _Mapping]] = ..., rank: _Optional[bytes] = ..., count_only: _Optional[bool] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class MoveRequest(_message.Message):
     __slots__ = ("to", "keyspace", "copy", "session")
@@ -324,7 +324,7 @@ class MoveRequest(_message.Message):
     keyspace: str
     copy: bool
     session: Session
-    def __init__(self, to: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., copy: bool = ..., session: _Optional[_Union[Session, _Mapping]] = ..., **kwargs) -> None: ...
+    def __init__(self, to: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., copy: _Optional[bool] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., **kwargs) -> None: ...
 
 class SetRequest(_message.Message):
     __slots__ = ("key", "value", "keyspace", "condition", "return_previous", "ttl_ms", "keep_ttl", "session", "hash", "elements")
@@ -348,7 +348,7 @@ class SetRequest(_message.Message):
     session: Session
     hash: Hash
     elements: Elements
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: bool = ..., ttl_ms: _Optional[int] = ..., keep_ttl: bool = ..., session: _Optional[_Union[Session, _Mapping]] = ..., hash: _Optional[_Union[Hash, _Mapping]] = ..., elements: _Optional[_Union[Elements, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., hash: _Optional[_Union[Hash, _Mapping]] = ..., elements: _Optional[_Union[Elements, _Mapping]] = ...) -> None: ...
 
 class Previous(_message.Message):
     __slots__ = ("value", "version")
@@ -380,7 +380,7 @@ class DeleteRequest(_message.Message):
     if_version: int
     return_previous: bool
     session: Session
-    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., if_version: _Optional[int] = ..., return_previous: bool = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., if_version: _Optional[int] = ..., return_previous: _Optional[bool] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
     __slots__ = ("header", "deleted", "previous")
@@ -390,7 +390,7 @@ class DeleteResponse(_message.Message):
     header: ResponseHeader
     deleted: bool
     previous: Previous
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., deleted: bool = ..., previous: _Optional[_Union[Previous, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., deleted: _Optional[bool] = ..., previous: _Optional[_Union[Previous, _Mapping]] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
     __slots__ = ("key", "keyspace", "delta", "initial", "ttl_ms", "session")
@@ -434,7 +434,7 @@ class TouchRequest(_message.Message):
     remove: bool
     return_value: bool
     session: Session
-    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., set_ttl_ms: _Optional[int] = ..., extend_ms: _Optional[int] = ..., remove: bool = ..., return_value: bool = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., set_ttl_ms: _Optional[int] = ..., extend_ms: _Optional[int] = ..., remove: _Optional[bool] = ..., return_value: _Optional[bool] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
 
 class TouchResponse(_message.Message):
     __slots__ = ("header", "found", "ttl_ms", "value", "version")
@@ -448,7 +448,7 @@ class TouchResponse(_message.Message):
     ttl_ms: int
     value: bytes
     version: int
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., found: bool = ..., ttl_ms: _Optional[int] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., found: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ...) -> None: ...
 
 class BatchRequest(_message.Message):
     __slots__ = ("operations", "read", "session")
@@ -532,7 +532,7 @@ class Compare(_message.Message):
     value: bytes
     lock_token: int
     relation: Relation
-    def __init__(self, key: _Optional[bytes] = ..., exists: bool = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lock_token: _Optional[int] = ..., relation: _Optional[_Union[Relation, str]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., exists: _Optional[bool] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lock_token: _Optional[int] = ..., relation: _Optional[_Union[Relation, str]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
     __slots__ = ("keyspace", "compares", "then", "otherwise", "session")
@@ -556,7 +556,7 @@ class TxnResponse(_message.Message):
     header: ResponseHeader
     succeeded: bool
     results: _containers.RepeatedCompositeFieldContainer[BatchResult]
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[BatchResult, _Mapping]]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[BatchResult, _Mapping]]] = ...) -> None: ...
 
 class DeletePrefixRequest(_message.Message):
     __slots__ = ("prefix", "keyspace")
@@ -690,7 +690,7 @@ class ScanRequest(_message.Message):
     page: bool
     page_token: bytes
     elements: bool
-    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., start_after: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., read: _Optional[_Union[ReadOptions, _Mapping]] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., reverse: bool = ..., page: bool = ..., page_token: _Optional[bytes] = ..., elements: bool = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., start_after: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ..., read: _Optional[_Union[ReadOptions, _Mapping]] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., reverse: _Optional[bool] = ..., page: _Optional[bool] = ..., page_token: _Optional[bytes] = ..., elements: _Optional[bool] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
     __slots__ = ("header", "entries", "done", "next_page_token")
@@ -702,7 +702,7 @@ class ScanResponse(_message.Message):
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     done: bool
     next_page_token: bytes
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., done: bool = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., done: _Optional[bool] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
 
 class Entry(_message.Message):
     __slots__ = ("key", "value", "version", "ttl_ms", "hash", "elements", "continues")
@@ -720,7 +720,7 @@ class Entry(_message.Message):
     hash: Hash
     elements: Elements
     continues: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., hash: _Optional[_Union[Hash, _Mapping]] = ..., elements: _Optional[_Union[Elements, _Mapping]] = ..., continues: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., hash: _Optional[_Union[Hash, _Mapping]] = ..., elements: _Optional[_Union[Elements, _Mapping]] = ..., continues: _Optional[bool] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("ranges", "after", "present", "previous", "keys_only", "report_ms", "collections")
@@ -738,7 +738,7 @@ class WatchRequest(_message.Message):
     keys_only: bool
     report_ms: int
     collections: bool
-    def __init__(self, ranges: _Optional[_Iterable[_Union[WatchRange, _Mapping]]] = ..., after: _Optional[_Union[WatchPosition, _Mapping]] = ..., present: bool = ..., previous: bool = ..., keys_only: bool = ..., report_ms: _Optional[int] = ..., collections: bool = ...) -> None: ...
+    def __init__(self, ranges: _Optional[_Iterable[_Union[WatchRange, _Mapping]]] = ..., after: _Optional[_Union[WatchPosition, _Mapping]] = ..., present: _Optional[bool] = ..., previous: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., report_ms: _Optional[int] = ..., collections: _Optional[bool] = ...) -> None: ...
 
 class WatchRange(_message.Message):
     __slots__ = ("keyspace", "prefix", "start", "end", "key")
@@ -792,4 +792,4 @@ class WatchedChange(_message.Message):
     position: WatchPosition
     previous_omitted: bool
     is_collection: bool
-    def __init__(self, reason: _Optional[_Union[ChangeReason, str]] = ..., keyspace: _Optional[str] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ..., position: _Optional[_Union[WatchPosition, _Mapping]] = ..., previous_omitted: bool = ..., is_collection: bool = ...) -> None: ...
+    def __init__(self, reason: _Optional[_Union[ChangeReason, str]] = ..., keyspace: _Optional[str] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ..., position: _Optional[_Union[WatchPosition, _Mapping]] = ..., previous_omitted: _Optional[bool] = ..., is_collection: _Optional[bool] = ...) -> None: ...

@@ -5,7 +5,7 @@ import warnings
 
 from larder.v1 import cache_pb2 as larder_dot_v1_dot_cache__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CacheStub(object):
+class CacheStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -126,7 +126,7 @@ class CacheStub(object):
                 _registered_method=True)
 
 
-class CacheServicer(object):
+class CacheServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Get(self, request, context):
@@ -338,7 +338,7 @@ def add_CacheServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Cache(object):
+class Cache:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

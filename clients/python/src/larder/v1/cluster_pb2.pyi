@@ -87,7 +87,7 @@ class StatusResponse(_message.Message):
     shard_cluster_id: str
     usage: Usage
     staleness_ms: int
-    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., term: _Optional[int] = ..., leader: _Optional[_Union[_cache_pb2.Node, _Mapping]] = ..., last_log_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., state_hash: _Optional[int] = ..., ready: bool = ..., not_ready_because: _Optional[_Iterable[str]] = ..., release: _Optional[str] = ..., feature_level: _Optional[int] = ..., feature_level_offered: _Optional[int] = ..., memory_limit_bytes: _Optional[int] = ..., incarnation: _Optional[str] = ..., boot_counter: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., cap_bytes: _Optional[int] = ..., over_cap_bytes: _Optional[int] = ..., disk_hung_ms: _Optional[int] = ..., shard: _Optional[int] = ..., shards: _Optional[int] = ..., shard_cluster_id: _Optional[str] = ..., usage: _Optional[_Union[Usage, _Mapping]] = ..., staleness_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., term: _Optional[int] = ..., leader: _Optional[_Union[_cache_pb2.Node, _Mapping]] = ..., last_log_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., state_hash: _Optional[int] = ..., ready: _Optional[bool] = ..., not_ready_because: _Optional[_Iterable[str]] = ..., release: _Optional[str] = ..., feature_level: _Optional[int] = ..., feature_level_offered: _Optional[int] = ..., memory_limit_bytes: _Optional[int] = ..., incarnation: _Optional[str] = ..., boot_counter: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., cap_bytes: _Optional[int] = ..., over_cap_bytes: _Optional[int] = ..., disk_hung_ms: _Optional[int] = ..., shard: _Optional[int] = ..., shards: _Optional[int] = ..., shard_cluster_id: _Optional[str] = ..., usage: _Optional[_Union[Usage, _Mapping]] = ..., staleness_ms: _Optional[int] = ...) -> None: ...
 
 class Usage(_message.Message):
     __slots__ = ("cpu_us", "cpus", "syncs", "sync_us", "entries", "commands")
@@ -135,7 +135,7 @@ class Member(_message.Message):
     matched_index: int
     last_ip: str
     read_replica: bool
-    def __init__(self, node: _Optional[_Union[_cache_pb2.Node, _Mapping]] = ..., voter: bool = ..., leader: bool = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., matched_index: _Optional[int] = ..., last_ip: _Optional[str] = ..., read_replica: bool = ...) -> None: ...
+    def __init__(self, node: _Optional[_Union[_cache_pb2.Node, _Mapping]] = ..., voter: _Optional[bool] = ..., leader: _Optional[bool] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., matched_index: _Optional[int] = ..., last_ip: _Optional[str] = ..., read_replica: _Optional[bool] = ...) -> None: ...
 
 class TransferLeaderRequest(_message.Message):
     __slots__ = ("name",)
@@ -295,7 +295,7 @@ class EventsRequest(_message.Message):
     follow: bool
     all_members: bool
     after: _containers.RepeatedCompositeFieldContainer[EventPosition]
-    def __init__(self, since_ms: _Optional[int] = ..., follow: bool = ..., all_members: bool = ..., after: _Optional[_Iterable[_Union[EventPosition, _Mapping]]] = ...) -> None: ...
+    def __init__(self, since_ms: _Optional[int] = ..., follow: _Optional[bool] = ..., all_members: _Optional[bool] = ..., after: _Optional[_Iterable[_Union[EventPosition, _Mapping]]] = ...) -> None: ...
 
 class EventPosition(_message.Message):
     __slots__ = ("node", "sequence")
@@ -325,7 +325,7 @@ class BackupRequest(_message.Message):
     without_shards: _containers.RepeatedScalarFieldContainer[int]
     local: bool
     before_revision: int
-    def __init__(self, head_only: bool = ..., without_shards: _Optional[_Iterable[int]] = ..., local: bool = ..., before_revision: _Optional[int] = ...) -> None: ...
+    def __init__(self, head_only: _Optional[bool] = ..., without_shards: _Optional[_Iterable[int]] = ..., local: _Optional[bool] = ..., before_revision: _Optional[int] = ...) -> None: ...
 
 class BackupResponse(_message.Message):
     __slots__ = ("header", "data")

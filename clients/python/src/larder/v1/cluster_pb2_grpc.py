@@ -5,7 +5,7 @@ import warnings
 
 from larder.v1 import cluster_pb2 as larder_dot_v1_dot_cluster__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ClusterStub(object):
+class ClusterStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -101,7 +101,7 @@ class ClusterStub(object):
                 _registered_method=True)
 
 
-class ClusterServicer(object):
+class ClusterServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Status(self, request, context):
@@ -258,7 +258,7 @@ def add_ClusterServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Cluster(object):
+class Cluster:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -613,7 +613,7 @@ class Cluster(object):
             _registered_method=True)
 
 
-class SessionsStub(object):
+class SessionsStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -634,7 +634,7 @@ class SessionsStub(object):
                 _registered_method=True)
 
 
-class SessionsServicer(object):
+class SessionsServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ListSessions(self, request, context):
@@ -670,7 +670,7 @@ def add_SessionsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Sessions(object):
+class Sessions:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -47,7 +47,7 @@ class Keyspace(_message.Message):
     misses: int
     shard: int
     spread: bool
-    def __init__(self, name: _Optional[str] = ..., cap_bytes: _Optional[int] = ..., effective_cap_bytes: _Optional[int] = ..., policy: _Optional[_Union[Policy, str]] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., evictions: _Optional[int] = ..., expirations: _Optional[int] = ..., hits: _Optional[int] = ..., misses: _Optional[int] = ..., shard: _Optional[int] = ..., spread: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., cap_bytes: _Optional[int] = ..., effective_cap_bytes: _Optional[int] = ..., policy: _Optional[_Union[Policy, str]] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., evictions: _Optional[int] = ..., expirations: _Optional[int] = ..., hits: _Optional[int] = ..., misses: _Optional[int] = ..., shard: _Optional[int] = ..., spread: _Optional[bool] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
     __slots__ = ("name", "cap_bytes", "policy", "shard")
@@ -91,7 +91,7 @@ class SetKeyspaceRequest(_message.Message):
     cap_bytes: int
     policy: Policy
     evict: bool
-    def __init__(self, name: _Optional[str] = ..., cap_bytes: _Optional[int] = ..., policy: _Optional[_Union[Policy, str]] = ..., evict: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., cap_bytes: _Optional[int] = ..., policy: _Optional[_Union[Policy, str]] = ..., evict: _Optional[bool] = ...) -> None: ...
 
 class SetKeyspaceResponse(_message.Message):
     __slots__ = ("header",)
@@ -135,7 +135,7 @@ class SampleKeysRequest(_message.Message):
     prefix: bytes
     duration_ms: int
     sizes: bool
-    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., duration_ms: _Optional[int] = ..., sizes: bool = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., duration_ms: _Optional[int] = ..., sizes: _Optional[bool] = ...) -> None: ...
 
 class SampleKeysResponse(_message.Message):
     __slots__ = ("header", "uses", "busiest", "largest", "examined", "incomplete")
@@ -151,7 +151,7 @@ class SampleKeysResponse(_message.Message):
     largest: _containers.RepeatedCompositeFieldContainer[LargeKey]
     examined: int
     incomplete: bool
-    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., uses: _Optional[int] = ..., busiest: _Optional[_Iterable[_Union[BusyKey, _Mapping]]] = ..., largest: _Optional[_Iterable[_Union[LargeKey, _Mapping]]] = ..., examined: _Optional[int] = ..., incomplete: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., uses: _Optional[int] = ..., busiest: _Optional[_Iterable[_Union[BusyKey, _Mapping]]] = ..., largest: _Optional[_Iterable[_Union[LargeKey, _Mapping]]] = ..., examined: _Optional[int] = ..., incomplete: _Optional[bool] = ...) -> None: ...
 
 class BusyKey(_message.Message):
     __slots__ = ("key", "reads", "writes")
@@ -213,7 +213,7 @@ class SetLimitsRequest(_message.Message):
     EVICT_FIELD_NUMBER: _ClassVar[int]
     cap_bytes: int
     evict: bool
-    def __init__(self, cap_bytes: _Optional[int] = ..., evict: bool = ...) -> None: ...
+    def __init__(self, cap_bytes: _Optional[int] = ..., evict: _Optional[bool] = ...) -> None: ...
 
 class SetLimitsResponse(_message.Message):
     __slots__ = ("header",)

@@ -5,7 +5,7 @@ import warnings
 
 from larder.v1 import keyspace_pb2 as larder_dot_v1_dot_keyspace__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class KeyspacesStub(object):
+class KeyspacesStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -76,7 +76,7 @@ class KeyspacesStub(object):
                 _registered_method=True)
 
 
-class KeyspacesServicer(object):
+class KeyspacesServicer:
     """Missing associated documentation comment in .proto file."""
 
     def CreateKeyspace(self, request, context):
@@ -178,7 +178,7 @@ def add_KeyspacesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Keyspaces(object):
+class Keyspaces:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

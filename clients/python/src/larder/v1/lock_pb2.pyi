@@ -30,7 +30,7 @@ class LockResponse(_message.Message):
     header: _cache_pb2.ResponseHeader
     held: bool
     token: int
-    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., held: bool = ..., token: _Optional[int] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., held: _Optional[bool] = ..., token: _Optional[int] = ...) -> None: ...
 
 class KeepAliveRequest(_message.Message):
     __slots__ = ("name", "keyspace", "token", "ttl_ms")
@@ -50,7 +50,7 @@ class KeepAliveResponse(_message.Message):
     HELD_FIELD_NUMBER: _ClassVar[int]
     header: _cache_pb2.ResponseHeader
     held: bool
-    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., held: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., held: _Optional[bool] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
     __slots__ = ("name", "keyspace", "token", "session")
@@ -69,3 +69,25 @@ class UnlockResponse(_message.Message):
     HEADER_FIELD_NUMBER: _ClassVar[int]
     header: _cache_pb2.ResponseHeader
     def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+
+class GetHolderRequest(_message.Message):
+    __slots__ = ("name", "keyspace")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    keyspace: str
+    def __init__(self, name: _Optional[bytes] = ..., keyspace: _Optional[str] = ...) -> None: ...
+
+class GetHolderResponse(_message.Message):
+    __slots__ = ("header", "token", "expires_ms", "role", "address")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    header: _cache_pb2.ResponseHeader
+    token: int
+    expires_ms: int
+    role: str
+    address: str
+    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., token: _Optional[int] = ..., expires_ms: _Optional[int] = ..., role: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...

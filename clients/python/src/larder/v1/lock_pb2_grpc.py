@@ -5,7 +5,7 @@ import warnings
 
 from larder.v1 import lock_pb2 as larder_dot_v1_dot_lock__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class LocksStub(object):
+class LocksStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -49,9 +49,14 @@ class LocksStub(object):
                 request_serializer=larder_dot_v1_dot_lock__pb2.UnlockRequest.SerializeToString,
                 response_deserializer=larder_dot_v1_dot_lock__pb2.UnlockResponse.FromString,
                 _registered_method=True)
+        self.GetHolder = channel.unary_unary(
+                '/larder.v1.Locks/GetHolder',
+                request_serializer=larder_dot_v1_dot_lock__pb2.GetHolderRequest.SerializeToString,
+                response_deserializer=larder_dot_v1_dot_lock__pb2.GetHolderResponse.FromString,
+                _registered_method=True)
 
 
-class LocksServicer(object):
+class LocksServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Lock(self, request, context):
@@ -67,6 +72,12 @@ class LocksServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Unlock(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetHolder(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -90,6 +101,11 @@ def add_LocksServicer_to_server(servicer, server):
                     request_deserializer=larder_dot_v1_dot_lock__pb2.UnlockRequest.FromString,
                     response_serializer=larder_dot_v1_dot_lock__pb2.UnlockResponse.SerializeToString,
             ),
+            'GetHolder': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetHolder,
+                    request_deserializer=larder_dot_v1_dot_lock__pb2.GetHolderRequest.FromString,
+                    response_serializer=larder_dot_v1_dot_lock__pb2.GetHolderResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'larder.v1.Locks', rpc_method_handlers)
@@ -98,7 +114,7 @@ def add_LocksServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Locks(object):
+class Locks:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -172,6 +188,33 @@ class Locks(object):
             '/larder.v1.Locks/Unlock',
             larder_dot_v1_dot_lock__pb2.UnlockRequest.SerializeToString,
             larder_dot_v1_dot_lock__pb2.UnlockResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetHolder(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/larder.v1.Locks/GetHolder',
+            larder_dot_v1_dot_lock__pb2.GetHolderRequest.SerializeToString,
+            larder_dot_v1_dot_lock__pb2.GetHolderResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -50,7 +50,7 @@ class Shard(_message.Message):
     draining: bool
     waiting: str
     missing_keyspaces: _containers.RepeatedCompositeFieldContainer[MissingKeyspace]
-    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., answers: bool = ..., members: _Optional[_Iterable[_Union[_cluster_pb2.Member, _Mapping]]] = ..., bytes: _Optional[int] = ..., cap_bytes: _Optional[int] = ..., available_bytes: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[PlacedKeyspace, _Mapping]]] = ..., silent_members: _Optional[_Iterable[str]] = ..., draining: bool = ..., waiting: _Optional[str] = ..., missing_keyspaces: _Optional[_Iterable[_Union[MissingKeyspace, _Mapping]]] = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., answers: _Optional[bool] = ..., members: _Optional[_Iterable[_Union[_cluster_pb2.Member, _Mapping]]] = ..., bytes: _Optional[int] = ..., cap_bytes: _Optional[int] = ..., available_bytes: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[PlacedKeyspace, _Mapping]]] = ..., silent_members: _Optional[_Iterable[str]] = ..., draining: _Optional[bool] = ..., waiting: _Optional[str] = ..., missing_keyspaces: _Optional[_Iterable[_Union[MissingKeyspace, _Mapping]]] = ...) -> None: ...
 
 class MissingKeyspace(_message.Message):
     __slots__ = ("name", "reason", "not_spread")
@@ -60,7 +60,7 @@ class MissingKeyspace(_message.Message):
     name: str
     reason: str
     not_spread: bool
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., not_spread: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., not_spread: _Optional[bool] = ...) -> None: ...
 
 class PlacedKeyspace(_message.Message):
     __slots__ = ("name", "keys", "bytes", "cap_bytes", "moving", "partitions", "moves_left", "effective_cap_bytes")
@@ -100,7 +100,7 @@ class SpreadProgress(_message.Message):
     active_shards: int
     gathers_at: int
     split_multi: bool
-    def __init__(self, name: _Optional[str] = ..., done: bool = ..., undivided_keys: _Optional[int] = ..., moves_left: _Optional[int] = ..., waiting: _Optional[str] = ..., active_shards: _Optional[int] = ..., gathers_at: _Optional[int] = ..., split_multi: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., done: _Optional[bool] = ..., undivided_keys: _Optional[int] = ..., moves_left: _Optional[int] = ..., waiting: _Optional[str] = ..., active_shards: _Optional[int] = ..., gathers_at: _Optional[int] = ..., split_multi: _Optional[bool] = ...) -> None: ...
 
 class KeyspaceMove(_message.Message):
     __slots__ = ("target", "copied_bytes", "frozen", "waiting", "stalled")
@@ -114,7 +114,7 @@ class KeyspaceMove(_message.Message):
     frozen: bool
     waiting: str
     stalled: bool
-    def __init__(self, target: _Optional[int] = ..., copied_bytes: _Optional[int] = ..., frozen: bool = ..., waiting: _Optional[str] = ..., stalled: bool = ...) -> None: ...
+    def __init__(self, target: _Optional[int] = ..., copied_bytes: _Optional[int] = ..., frozen: _Optional[bool] = ..., waiting: _Optional[str] = ..., stalled: _Optional[bool] = ...) -> None: ...
 
 class MoveKeyspaceRequest(_message.Message):
     __slots__ = ("name", "shard", "cancel")
@@ -124,7 +124,7 @@ class MoveKeyspaceRequest(_message.Message):
     name: str
     shard: int
     cancel: bool
-    def __init__(self, name: _Optional[str] = ..., shard: _Optional[int] = ..., cancel: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., shard: _Optional[int] = ..., cancel: _Optional[bool] = ...) -> None: ...
 
 class MoveKeyspaceResponse(_message.Message):
     __slots__ = ("header",)
@@ -140,7 +140,7 @@ class SpreadKeyspaceRequest(_message.Message):
     name: str
     force: bool
     split_multi: bool
-    def __init__(self, name: _Optional[str] = ..., force: bool = ..., split_multi: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., force: _Optional[bool] = ..., split_multi: _Optional[bool] = ...) -> None: ...
 
 class SpreadKeyspaceResponse(_message.Message):
     __slots__ = ("header", "progress")

@@ -5,7 +5,7 @@ import warnings
 
 from larder.v1 import shard_pb2 as larder_dot_v1_dot_shard__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ShardsStub(object):
+class ShardsStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -51,7 +51,7 @@ class ShardsStub(object):
                 _registered_method=True)
 
 
-class ShardsServicer(object):
+class ShardsServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ListShards(self, request, context):
@@ -98,7 +98,7 @@ def add_ShardsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Shards(object):
+class Shards:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -1,7 +1,7 @@
 import com.google.protobuf.ByteString;
 import com.google.protobuf.InvalidProtocolBufferException;
 import com.google.rpc.ErrorInfo;
-import io.grpc.Channel;
+import io.grpc.ManagedChannel;
 import io.grpc.Status;
 import io.grpc.StatusException;
 import io.grpc.protobuf.StatusProto;
@@ -18,8 +18,15 @@ public class Counters {
     static final Duration ALL_ATTEMPTS = Duration.ofSeconds(10);
     static final Set<Status.Code> TRANSIENT =
             Set.of(Status.Code.UNAVAILABLE, Status.Code.UNKNOWN, Status.Code.DEADLINE_EXCEEDED);
+    // The cluster forgets a session after 10 idle minutes. This program leaves it a minute earlier.
+    static final Duration SESSION_IDLE = Duration.ofMinutes(9);
 
-    static CacheGrpc.CacheBlockingV2Stub cache(Channel channel, Duration deadline) {
+    static Session.Builder session;
+    static long sessionUsedAt;
+
+    static CacheGrpc.CacheBlockingV2Stub cache(ManagedChannel channel, Duration deadline) {
+        // In an outage, the pause between two attempts to connect grows to two minutes.
+        channel.resetConnectBackoff();
         return CacheGrpc.newBlockingV2Stub(channel).withDeadlineAfter(deadline);
     }
 
@@ -36,7 +43,8 @@ public class Counters {
     }
 
     /** Without a session, a write is repeated only if Larder says that it was not applied. */
-    static String increment(Channel channel, ByteString key) throws InvalidProtocolBufferException {
+    static String increment(ManagedChannel channel, ByteString key)
+            throws InvalidProtocolBufferException {
         var request = IncrementRequest.newBuilder().setKey(key).setDelta(1).build();
         for (int calls = 1; ; calls++) {
             try {
@@ -53,15 +61,31 @@ public class Counters {
         }
     }
 
+    /** Returns the next number in the session. Opens one if there is none. */
+    static Session nextNumber(ManagedChannel channel) throws StatusException {
+        if (session == null || System.nanoTime() - sessionUsedAt > SESSION_IDLE.toNanos()) {
+            var open = OpenSessionRequest.getDefaultInstance();
+            var opened = cache(channel, ALL_ATTEMPTS).openSession(open);
+            session = Session.newBuilder().setSession(opened.getSession());
+        }
+        sessionUsedAt = System.nanoTime();
+        var next = session.getSequence() + 1;
+        return session.setSequence(next).setFirstUnacknowledged(next).build();
+    }
+
     /** In a session, gRPC repeats a write. If gRPC gives up, the same request can be sent again. */
-    static String incrementOnce(Channel channel, ByteString key, Session session) {
-        var request =
-                IncrementRequest.newBuilder().setKey(key).setDelta(1).setSession(session).build();
+    static String incrementOnce(ManagedChannel channel, ByteString key) throws StatusException {
+        var request = IncrementRequest.newBuilder()
+                .setKey(key).setDelta(1).setSession(nextNumber(channel)).build();
         for (int calls = 1; ; calls++) {
             try {
                 cache(channel, ALL_ATTEMPTS).increment(request);
                 return "applied " + calls;
             } catch (StatusException error) {
+                // The session has expired. Only later writes may use a new one.
+                if (error.getStatus().getCode() == Status.Code.ABORTED) {
+                    session = null;
+                }
                 // The error describes only the last attempt. An earlier one may have been applied.
                 if (calls == MAX_CALLS || !TRANSIENT.contains(error.getStatus().getCode())) {
                     return "unknown " + calls;
@@ -70,10 +94,7 @@ public class Counters {
         }
     }
 
-    static void run(Channel channel, Channel retrying) throws Exception {
-        var open = OpenSessionRequest.getDefaultInstance();
-        var opened = cache(retrying, ALL_ATTEMPTS).openSession(open);
-        var session = Session.newBuilder().setSession(opened.getSession());
+    static void run(ManagedChannel channel, ManagedChannel retrying) throws Exception {
         var input = new Scanner(System.in);
         while (input.hasNext()) {
             var command = input.next();
@@ -85,11 +106,7 @@ public class Counters {
                     yield reply.getFound() ? reply.getValue().toStringUtf8() : "0";
                 }
                 case "incr" -> increment(channel, key);
-                case "incr-once" -> {
-                    var next = session.getSequence() + 1;
-                    session.setSequence(next).setFirstUnacknowledged(next);
-                    yield incrementOnce(retrying, key, session.build());
-                }
+                case "incr-once" -> incrementOnce(retrying, key);
                 default -> throw new IllegalArgumentException("cannot read \"" + command
                         + "\"; use `get KEY`, `incr KEY` or `incr-once KEY`");
             };

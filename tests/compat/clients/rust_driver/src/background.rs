@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
@@ -28,6 +28,7 @@ pub struct Background {
 #[derive(Default)]
 struct Loader {
     runs: AtomicUsize,
+    queries: Mutex<Vec<String>>,
     outcome: watch::Sender<Option<Result<String, ClientError>>>,
 }
 
@@ -37,6 +38,12 @@ impl Loader {
         let mut outcome = self.outcome.subscribe();
         let decided = outcome.wait_for(Option::is_some).await.expect("the sender lives");
         decided.clone().expect("it is decided")
+    }
+
+    async fn load_many(&self, keys: Vec<String>) -> Result<Vec<(String, String)>, ClientError> {
+        self.queries.lock().unwrap().push(keys.join(","));
+        let (value, rows) = (self.load().await?, keys.into_iter());
+        Ok(rows.filter(|key| !key.ends_with("none")).map(|key| (key, value.clone())).collect())
     }
 }
 
@@ -59,21 +66,39 @@ impl Background {
                 let task = tokio::spawn(async move { call.await.map_or(own(ENDED), line) });
                 self.running.insert(own(id), task);
             }
-            ["begin-load", id, key, lease, refresh, fail_open] => {
+            ["begin-load", id, key, lease, refresh, fail_open, max_wait, deadline] => {
+                let deadline = if deadline == "0" { Duration::MAX } else { millis(deadline) };
                 let options = FillOptions {
                     lease: millis(lease),
                     refresh: millis(refresh),
                     fail_open: fail_open == "true",
+                    max_wait: Some(millis(max_wait)).filter(|wait| !wait.is_zero()),
                     ..FillOptions::default()
                 };
                 let (client, key) = (client.clone(), own(key));
                 let loader = self.loaders.entry(own(id)).or_default().clone();
                 let task = tokio::spawn(async move {
-                    let loaded = client.get_or_load(key, options, || loader.load()).await;
-                    result_line(loaded.map(|value| vec![text(value)]))
+                    let loading = client.get_or_load_shared(key, options, || loader.load());
+                    let Ok(loaded) = timeout(deadline, loading).await else { return own(ENDED) };
+                    result_line(loaded.map(|value| vec![text(value)]).map_err(Arc::unwrap_or_clone))
                 });
                 self.running.insert(own(id), task);
             }
+            ["begin-load-many", id, ref keys @ ..] => {
+                let (client, keys) =
+                    (client.clone(), Vec::from_iter(keys.iter().copied().map(own)));
+                let loader = self.loaders.entry(own(id)).or_default().clone();
+                let task = tokio::spawn(async move {
+                    let load = |keys: Vec<_>| loader.load_many(keys.iter().map(text).collect());
+                    let loaded = client.get_or_load_many(keys.clone(), Default::default(), load);
+                    result_line(loaded.await.map_err(Arc::unwrap_or_clone).map(|values| {
+                        let word = |key: &String| values.get(key.as_bytes()).map_or(own("-"), text);
+                        keys.iter().map(word).collect()
+                    }))
+                });
+                self.running.insert(own(id), task);
+            }
+            ["loaded-keys", id] => return self.loaders[id].queries.lock().unwrap().clone(),
             ["loader-returns", id, value] => self.decide(id, Ok(own(value))),
             ["loader-fails", id] => self.decide(id, Err(loader_error())),
             ["loads", id] => return vec![self.loaders[id].runs.load(SeqCst).to_string()],

@@ -1,6 +1,6 @@
 //! The table of calls.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::TryStreamExt;
 use larder_client::{
@@ -59,6 +59,7 @@ calls! { |client, key|
     "near_cache" => near_cache(&client, key("value")),
     "lock" => lock(&client, key("lock"), HOUR),
     "lock:try" => lock(&client, key("lock"), Duration::ZERO),
+    "get_or_load_many" => load_many(&client, key("missing"), key("value")),
     "get_or_load" => load(&client, key("missing"), Duration::ZERO, Ok("loaded")),
     "get_or_load:failing" => load(&client, key("missing"), Duration::ZERO, Err(loader_error())),
     "get_or_load:refresh" => load(&client, key("stale"), HOUR, Ok("loaded")),
@@ -83,6 +84,13 @@ async fn near_cache(client: &Client, key: String) -> Result<(), ClientError> {
 
 async fn lock(client: &Client, name: String, wait: Duration) -> Result<(), ClientError> {
     client.lock(name, LockOptions { ttl: HOUR, wait }).await?.unlock().await
+}
+
+async fn load_many(client: &Client, missing: String, cached: String) -> Result<(), ClientError> {
+    let options = FillOptions { lease: HOUR, ..FillOptions::default() };
+    let load = |keys: Vec<_>| async { Ok(keys.into_iter().map(|key| (key, "loaded"))) };
+    let loaded = client.get_or_load_many([missing, cached], options, load).await;
+    loaded.map(drop).map_err(Arc::unwrap_or_clone)
 }
 
 async fn load(

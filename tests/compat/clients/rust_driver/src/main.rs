@@ -2,6 +2,7 @@
 
 mod background;
 mod calls;
+mod loads;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -17,8 +18,8 @@ use std::{
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::try_join_all};
 use larder_client::{
     BatchOutcome, Change, Client, ClientError, ClientKeys, Compare, Condition, Endpoint,
-    FillOptions, Lock, LockOptions, Operation, Options, Relation, ScanOptions, SetOptions, Txn,
-    WatchOptions,
+    FillOptions, Lock, LockOptions, NearCache, Operation, Options, Relation, ScanOptions,
+    SetOptions, Txn, WatchOptions,
 };
 use tokio::{task::JoinHandle, time::timeout};
 
@@ -42,6 +43,7 @@ struct Driver {
     counting: Arc<Counting>,
     counters: Vec<JoinHandle<()>>,
     locks: HashMap<String, Lock>,
+    near: Option<NearCache>,
     watcher: Option<JoinHandle<()>>,
     changes: Arc<Mutex<Vec<Result<String, ClientError>>>>,
 }
@@ -95,6 +97,7 @@ impl Driver {
             counting: Arc::default(),
             counters: Vec::new(),
             locks: HashMap::new(),
+            near: None,
             watcher: None,
             changes: Arc::default(),
         })
@@ -174,6 +177,9 @@ impl Driver {
                     Err(error) if error == failure => vec![],
                     other => vec![text(other?)],
                 }
+            }
+            ["stats" | "misses" | "near" | "near-get" | "near-stats" | "near-speed", ..] => {
+                loads::execute(&client, &mut self.near, words).await?
             }
             _ => self.background.execute(&client, words),
         })
