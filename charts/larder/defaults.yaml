@@ -8,6 +8,18 @@ keyspaces: {}
 roles: {}
 maxVoters: 5
 readLeases: false
+readReplicas:
+  count: 0
+  redisConsistency: local
+  serveUnready: false
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  serviceAnnotations: {}
+  headlessAnnotations: {}
+  domain: ""
+  voters: ""
+  promoted: false
 image:
   registry: ""
   repository: larder
@@ -120,6 +132,7 @@ ipFamilies: []
 networkPolicy:
   enabled: true
   clients: []
+  peers: []
   http: []
 serviceAccount:
   create: true
@@ -147,6 +160,26 @@ backup:
   priorityClassName: ""
   podLabels: {}
   podAnnotations: {}
+  affinity: {}
+  podPatch: {}
+  objectStore:
+    path: ""
+    config: {}
+    existingSecret: ""
+    serviceAccountName: ""
+    serviceAccountAnnotations: {}
+    workVolume: {}
+    image: docker.io/rclone/rclone:1.73.3
+    resources:
+      requests:
+        cpu: 100m
+        memory: 128Mi
+      limits:
+        memory: 512Mi
+restore:
+  enabled: false
+  path: ""
+  backup: ""
 test:
   resources:
     requests:
@@ -181,3 +214,4 @@ initContainers: []
 podPatch: {}
 statefulSetPatch: {}
 extraObjects: []
+literalObjects: []

@@ -47,6 +47,34 @@ maxVoters: 5
 # For Redis clients, also set `redis.consistency: lease`. See docs/zones.md.
 readLeases: false
 
+readReplicas:
+  # Number of read replicas of each shard: nodes that hold all data and never vote. They have the
+  # nodes' other values, and the Service `NAME-replica`. See docs/zones.md.
+  count: 0
+  # Read consistency for their Redis clients: `local`, `lease` or `linearizable`.
+  redisConsistency: local
+  # Keeps unready read replicas in their Service, so that `local` reads work without a leader. One
+  # that has not caught up yet then refuses its clients.
+  serveUnready: false
+  # Labels of the Kubernetes nodes that they may run on, in place of `nodeSelector`.
+  nodeSelector: {}
+  # Their tolerations, in place of `tolerations`.
+  tolerations: []
+  # Their affinity rules, in place of `affinity`.
+  affinity: {}
+  # Annotations of their client Service.
+  serviceAnnotations: {}
+  # Annotations of their headless Service, for example for ExternalDNS.
+  headlessAnnotations: {}
+  # Domain in which all members resolve each of their pods, as POD.DOMAIN. Empty: that of their
+  # headless Service. Never change it, because it is part of their names.
+  domain: ""
+  # Makes this release a standby of another one, whose voters are at these addresses:
+  # `larder-{name}.eu.example.com:7401`. `{name}` stands for a pod's ordinal.
+  voters: ""
+  # Turns the pods of a standby into voters, after `larder recover`.
+  promoted: false
+
 image:
   # Image registry, such as `registry.example.com`. `global.imageRegistry` takes precedence.
   registry: ""
@@ -324,6 +352,9 @@ networkPolicy:
   # The release's own pods are always admitted, and so are pods of its namespace with the label
   # `larder/client: NAME`, where NAME is that of the client Service.
   clients: []
+  # Further sources that may reach the peer port, in the same form: the pods of a standby, or in a
+  # standby those of the voters.
+  peers: []
   # Sources that may reach the port for probes and metrics, in the form of a NetworkPolicy's `from`.
   # Empty: all.
   http: []
@@ -383,6 +414,49 @@ backup:
   podLabels: {}
   # Additional annotations of these pods. A sidecar that never ends makes every backup fail.
   podAnnotations: {}
+  # Affinity rules of these pods.
+  affinity: {}
+  # Merged into these pods, as `podPatch` is into those of the nodes.
+  podPatch: {}
+  objectStore:
+    # Bucket and folder for the backups, in place of the volume: `my-bucket/larder`. Give each
+    # release its own folder. A standby adds `readReplicas.domain` as a subfolder. See
+    # docs/backup.md.
+    path: ""
+    # Settings of rclone for the store: `{type: s3, provider: AWS, region: eu-central-1}`.
+    config: {}
+    # Secret with environment variables of rclone, such as `RCLONE_CONFIG_STORE_ACCESS_KEY_ID`.
+    existingSecret: ""
+    # Service account of your own for the pods that reach the store. Empty: the chart creates
+    # `NAME-backup`.
+    serviceAccountName: ""
+    # Annotations of the service account that the chart creates, for a workload identity.
+    serviceAccountAnnotations: {}
+    # Volume source that holds one backup on its way, and is empty for each pod: `{ephemeral: ...}`.
+    # Empty: an emptyDir on the host's disk.
+    workVolume: {}
+    # Image of rclone, with its registry and tag.
+    image: docker.io/rclone/rclone:1.73.3
+    resources:
+      requests:
+        # CPU reserved for rclone.
+        cpu: 100m
+        # Memory reserved for rclone.
+        memory: 128Mi
+      limits:
+        # Memory limit of rclone.
+        memory: 512Mi
+
+restore:
+  # Starts a Job that restores a backup from the object store, or else from the backup volume. The
+  # cluster records the restore, so it happens only once, and backups wait for it. The Job's pod has
+  # the values of `backup`.
+  enabled: false
+  # With an object store: the bucket and folder that the Job reads. It must differ from
+  # `backup.objectStore.path`, so that this release never adds or removes a backup there.
+  path: ""
+  # File name of the backup. Empty: the newest one with keys.
+  backup: ""
 
 test:
   resources:
@@ -419,7 +493,7 @@ metrics:
     # Labels of every alert, by which Alertmanager routes it: `{team: shop}`. A `severity` here
     # replaces that of all alerts.
     alertLabels: {}
-    # Names of alerts to leave out: `[LarderSlowDisk]`. Add your own rules in `extraObjects`.
+    # Names of alerts to leave out: `[LarderSlowDisk]`. Add your own rules in `literalObjects`.
     disabledAlerts: []
     # Labels that your Prometheus selects.
     labels: {}
@@ -458,3 +532,6 @@ statefulSetPatch: {}
 
 # Additional objects of the release. Templates in them are rendered.
 extraObjects: []
+
+# Additional objects whose `{{ ... }}` stay as they are, such as alert rules and ExternalSecrets.
+literalObjects: []

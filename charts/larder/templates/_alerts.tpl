@@ -1,4 +1,4 @@
-{{/* The alerts of one shard, as a list of Prometheus rules. */}}
+{{/* The alerts of one shard, or of its read replicas, as a list of Prometheus rules. */}}
 {{- define "larder.alerts" -}}
 {{- $fullname := include "larder.fullname" . }}
 {{- $sharded := include "larder.sharded" . }}
@@ -8,7 +8,7 @@
 {{- $long := max 300 (mul 2 $scrape) }}
 {{- $window := max 300 (mul 4 $scrape) }}
 {{- $runbook := .Values.metrics.prometheusRule.runbookUrl }}
-{{- $name := include "larder.shardName" . }}
+{{- $name := include "larder.workloadName" . }}
 {{- /* This shard's pods: an ordinal, or a DaemonSet's suffix, has no dash. */}}
 {{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Namespace $name }}
 {{- /* The number of nodes: that of the chart, unless kube-state-metrics knows better. */}}
@@ -20,6 +20,10 @@
 {{- $label := "" }}
 {{- if $sharded }}
 {{- $label = printf `shard: "%d"` .Shard | nindent 4 }}
+{{- end }}
+{{- $replicas := and .ReadReplicas (not .Values.readReplicas.promoted) }}
+{{- if $replicas }}
+{{- $label = print $label ("component: replica" | nindent 4) }}
 {{- end }}
 - alert: LarderNoLeader
   expr: (sum(larder_raft_role{role="leader",{{ $pods }}}) or vector(0)) < 1 and {{ $wanted }} > 0
@@ -40,7 +44,11 @@
   annotations:
     runbook_url: {{ print $runbook "#lardernodedown" | quote }}
     summary: '{{ `{{ with $labels.pod }}Node {{ . }} is unreachable{{ else }}Nodes without a running pod: {{ $value }}{{ end }}` }}'
+    {{- if $replicas }}
+    description: The quorum does not depend on a read replica, but its clients and a promotion do.
+    {{- else }}
     description: The cluster continues while a majority is up, but survives fewer further failures.
+    {{- end }}
 - alert: LarderElections
   # The term is 0 while a node starts.
   expr: max(larder_raft_term{{ printf "{%s}" $pods }}) - max(larder_raft_term{{ printf "{%s}" $pods }} offset 15m > 0) > 5
@@ -77,6 +85,16 @@
     runbook_url: {{ print $runbook "#larderdiskhung" | quote }}
     summary: '{{ `The disk of node {{ $labels.pod }} hangs` }}'
     description: Repair the volume, and restart no other node meanwhile. A majority needs working disks.
+- alert: LarderDiskFillsUp
+  # Each snapshot frees the log, so the lowest recent value counts. A starting node reports 0.
+  expr: min_over_time((larder_disk_headroom_bytes{{ printf "{%s}" $pods }} / (larder_disk_free_bytes{{ printf "{%s}" $pods }} + larder_disk_bytes{{ printf "{%s}" $pods }} > 0))[{{ mul 3 $window }}s:{{ $scrape }}s]) < 0.2
+  for: {{ $short }}s
+  labels:
+    severity: warning{{ $label }}
+  annotations:
+    runbook_url: {{ print $runbook "#larderdiskfillsup" | quote }}
+    summary: '{{ `Node {{ $labels.pod }} can use less than 20 % more of its disk before it refuses writes` }}'
+    description: A node keeps space free for its next snapshot. Enlarge the disk, or lower the max memory.
 - alert: LarderMembersDiffer
   expr: larder_differing_members{{ printf "{%s}" $pods }} > 0
   for: {{ $short }}s
@@ -87,14 +105,14 @@
     summary: '{{ `The data of a member differ from those of the leader {{ $labels.pod }}` }}'
     description: Reads can return wrong values. `larder check --deep` shows which member to replace.
 - alert: LarderWritesRefused
-  expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[{{ $window }}s])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
+  expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[{{ $window }}s])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0 or sum(increase(larder_disk_refusals_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0 or sum(increase(larder_redis_failures_total{code="OOM",{{ $pods }}}[{{ $window }}s])) > 0
   for: {{ $window }}s
   labels:
     severity: critical{{ $label }}
   annotations:
     runbook_url: {{ print $runbook "#larderwritesrefused" | quote }}
     summary: Requests are refused because a disk or a keyspace is full, or a limit is reached
-    description: larder_limit_refusals_total names the limit. Writes resume once there is free capacity.
+    description: larder_disk_refusals_total counts full disks, and larder_limit_refusals_total names a limit. Writes resume once there is free capacity.
 - alert: LarderErrors
   expr: sum(rate(larder_requests_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|DATA_LOSS|UNKNOWN",{{ $pods }}}[{{ $window }}s])) / sum(rate(larder_requests_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0.05
   for: {{ $window }}s

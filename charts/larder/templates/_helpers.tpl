@@ -7,7 +7,10 @@
      It also sets `.Shards`, one context for each shard. There, `.Shard` is the shard's number, and
      `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of
      shard 0. `.Namespace` is the namespace of all objects. `.ShardCount` counts the shards, also
-     those beyond the value `shards` that still have data. `.ActiveShards` should have data. */}}
+     those beyond the value `shards` that still have data. `.ActiveShards` should have data.
+
+     `.ReplicaSets` has a context for the read replicas of each shard, from which the templates of
+     the nodes render them. */}}
 {{- define "larder.defaults" -}}
 {{- $defaults := .Files.Get "defaults.yaml" | fromYaml -}}
 {{- include "larder.fill" (list .Values $defaults) -}}
@@ -15,7 +18,7 @@
 {{- if eq (toString $limits.memory) $defaults.backup.resources.limits.memory -}}
 {{- $_ := set $limits "memory" (include "larder.backupMemory" .Values) -}}
 {{- end -}}
-{{- range $path := list "" "backup." "test." "daemonset.initDir." -}}
+{{- range $path := list "" "backup." "backup.objectStore." "test." "daemonset.initDir." -}}
 {{- $own := $.Values -}}
 {{- $default := $defaults -}}
 {{- range splitList "." $path | compact -}}
@@ -57,6 +60,17 @@
 {{- end -}}
 {{- $_ := set . "Shards" $shards -}}
 {{- $_ := set . "Shard" 0 -}}
+{{- $own := .Values.readReplicas -}}
+{{- $sets := list -}}
+{{- range ternary $shards list (gt (int $own.count) 0) -}}
+{{- $values := set (deepCopy .Values) "replicas" $own.count -}}
+{{- range $key, $value := pick $own "nodeSelector" "tolerations" "affinity" -}}
+{{- $_ := set $values $key $value -}}
+{{- end -}}
+{{- $_ := set $values.redis "cluster" (and $values.redis.cluster $own.promoted) -}}
+{{- $sets = append $sets (set (set (omit . "Values") "Values" $values) "ReadReplicas" true) -}}
+{{- end -}}
+{{- $_ := set . "ReplicaSets" $sets -}}
 {{- end -}}
 
 {{/* Arguments: some values, and their defaults. */}}
@@ -137,6 +151,17 @@
 {{- include "larder.fullname" . }}{{ include "larder.shardSuffix" . -}}
 {{- end -}}
 
+{{/* The name of the StatefulSet of a shard's nodes, or of its read replicas. */}}
+{{- define "larder.workloadName" -}}
+{{- include "larder.shardName" . }}{{ if .ReadReplicas }}-replica{{ end -}}
+{{- end -}}
+
+{{/* The domain below which all members resolve the pods of a shard's read replicas. */}}
+{{- define "larder.replicaDomain" -}}
+{{- $headless := printf "%s-replica-headless" (include "larder.shardName" .) -}}
+{{- .Values.readReplicas.domain | default (include "larder.dnsName" (list . $headless)) -}}
+{{- end -}}
+
 {{/* The value of LARDER_SHARDS. A headless Service also lists pods that are not ready, and the pods
      of a new shard become ready only after the other shards have reached them. */}}
 {{- define "larder.shardAddresses" -}}
@@ -205,10 +230,17 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
 {{/* Selects the nodes of one shard. Must never change, because Kubernetes does not allow it. Shards
-     differ in the component: an additional label would not keep shard 0 from selecting the others. */}}
+     differ in the component: an additional label would not keep shard 0 from selecting the others.
+     Read replicas have another name too, by which the client Service of several shards selects. */}}
 {{- define "larder.selector" -}}
+{{- if .ReadReplicas -}}
+app.kubernetes.io/name: {{ printf "%s-replica" (include "larder.name" .) | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/component: replica{{ include "larder.shardSuffix" . }}
+{{- else -}}
 {{ include "larder.releaseLabels" . }}
 app.kubernetes.io/component: node{{ include "larder.shardSuffix" . }}
+{{- end -}}
 {{- end -}}
 
 {{/* The components of the nodes of all shards, separated by commas. */}}
@@ -385,6 +417,8 @@ tcp
 {{- define "larder.peerTemplate" -}}
 {{- if eq .Values.mode "daemonset" -}}
 {name}:7401
+{{- else if .Values.readReplicas.voters -}}
+{{- .Values.readReplicas.voters -}}
 {{- else -}}
 {{- printf "%s-{name}.%s.:7401" (include "larder.shardName" .) (include "larder.dnsName" (list . (include "larder.headless" .))) -}}
 {{- end -}}

@@ -61,7 +61,9 @@
       apiVersion: v1
       fieldPath: spec.nodeName
 {{- end }}
-{{- if include "larder.readsReplicas" . }}
+{{- if .ReadReplicas }}
+{{- include "larder.replicaEnv" . | nindent 0 }}
+{{- else if include "larder.readsReplicas" . }}
 - name: LARDER_STATEFULSET
   value: {{ printf "%s/%s" .Namespace (include "larder.shardName" .) | quote }}
 {{- end }}
@@ -94,6 +96,33 @@
   value: "true"
 - name: LARDER_ON_MAJORITY_LOST
   value: {{ .Values.ephemeral.onMajorityLost | quote }}
+{{- end }}
+{{- end -}}
+
+{{/* A read replica is named by its host, with a final dot, so no member needs a setting for it. */}}
+{{- define "larder.replicaEnv" -}}
+{{- $own := .Values.readReplicas -}}
+{{- $domain := include "larder.replicaDomain" . -}}
+- name: POD_NAME
+  valueFrom:
+    fieldRef:
+      apiVersion: v1
+      fieldPath: metadata.name
+- name: LARDER_NAME
+  value: {{ printf "$(POD_NAME).%s." $domain | quote }}
+{{- if $own.promoted }}
+{{- $pod := printf "%s-%%d.%s." (include "larder.workloadName" .) $domain }}
+- name: LARDER_SEEDS
+  value: {{ printf $pod 0 }},{{ printf $pod 1 }},{{ printf $pod 2 }}
+{{- else }}
+- name: LARDER_READ_REPLICA
+  value: "true"
+- name: LARDER_REDIS_CONSISTENCY
+  value: {{ $own.redisConsistency | quote }}
+{{- if $own.voters }}
+- name: LARDER_SEEDS
+  value: "0,1,2"
+{{- end }}
 {{- end }}
 {{- end -}}
 

@@ -73,7 +73,7 @@
 {{- end -}}
 
 {{- $backup := $values.backup -}}
-{{- if and $backup.schedule (not $backup.existingClaim) -}}
+{{- if and $backup.schedule (not $backup.existingClaim) (not $backup.objectStore.path) -}}
 {{- /* The oldest backup is deleted only after the next one is complete. */ -}}
 {{- $needed := mul $usable .ActiveShards (add1 $backup.keep) -}}
 {{- if lt (include "larder.quantity" $backup.size | float64 | int64) $needed -}}

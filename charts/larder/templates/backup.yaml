@@ -1,7 +1,8 @@
 {{- include "larder.defaults" . -}}
-{{- if .Values.backup.schedule }}
 {{- $fullname := include "larder.fullname" . -}}
 {{- $component := dict "app.kubernetes.io/component" "backup" -}}
+{{- $store := .Values.backup.objectStore -}}
+{{- if .Values.backup.schedule }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -13,7 +14,7 @@ spec:
   timeZone: {{ . | quote }}
   {{- end }}
   # Without nodes there is nothing to back up.
-  suspend: {{ or .Values.backup.suspend (and (eq .Values.mode "statefulset") (eq (int .Values.replicas) 0)) }}
+  suspend: {{ or .Values.backup.suspend (and (eq .Values.mode "statefulset") (eq (int .Values.replicas) 0) (not .Values.readReplicas.promoted)) }}
   concurrencyPolicy: Forbid
   successfulJobsHistoryLimit: 1
   failedJobsHistoryLimit: 3
@@ -28,51 +29,21 @@ spec:
       # Ends a pod that cannot start or never ends, because no other backup begins before that.
       activeDeadlineSeconds: {{ int .Values.backup.deadlineSeconds }}
       template:
-        metadata:
-          labels:
-            {{- $labels := include "larder.releaseLabels" . | fromYaml }}
-            {{- $own := merge (dict) $component .Values.backup.podLabels .Values.commonLabels }}
-            {{- merge $labels $own | toYaml | nindent 12 }}
-          {{- with .Values.backup.podAnnotations }}
-          annotations:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-        spec:
-          {{- include "larder.clientPod" (list . .Values.backup) | nindent 10 }}
-          containers:
-            - name: backup
-              image: {{ include "larder.image" . | quote }}
-              imagePullPolicy: {{ .Values.image.pullPolicy }}
-              command: [/usr/local/bin/larder]
-              args:
-                - backup
-                - /backups
-                - --keep
-                - {{ int .Values.backup.keep | quote }}
-              envFrom:
-                - configMapRef:
-                    name: {{ $fullname }}-connection
-              volumeMounts:
-                - name: backups
-                  mountPath: /backups
-                {{- if .Values.keys.enabled }}
-                - name: keys
-                  mountPath: /etc/larder/keys
-                  readOnly: true
-                {{- end }}
-              resources:
-                {{- toYaml .Values.backup.resources | nindent 16 }}
-              securityContext:
-                {{- include "larder.containerSecurity" . | nindent 16 }}
-          volumes:
-            - name: backups
-              persistentVolumeClaim:
-                claimName: {{ default (printf "%s-backups" $fullname) .Values.backup.existingClaim | quote }}
-            {{- if .Values.keys.enabled }}
-            # Only an administrator may read everything.
-            {{- include "larder.clientKeys" (list . "admin-token") | nindent 12 }}
-            {{- end }}
-{{- if not .Values.backup.existingClaim }}
+        {{- include "larder.transferPod" (list . "backup" "larder.backupSteps") | nindent 8 }}
+{{- end }}
+{{- if not (or .Values.backup.schedule .Values.restore.enabled) }}
+{{- else if $store.path }}
+{{- if not $store.serviceAccountName }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "larder.storeAccount" . }}
+  {{- $annotations := $store.serviceAccountAnnotations }}
+  {{- include "larder.metadata" (dict "of" . "labels" $component "annotations" $annotations) | nindent 2 }}
+automountServiceAccountToken: false
+{{- end }}
+{{- else if not .Values.backup.existingClaim }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -90,5 +61,4 @@ spec:
   resources:
     requests:
       storage: {{ .Values.backup.size | quote }}
-{{- end }}
 {{- end }}

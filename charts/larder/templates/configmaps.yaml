@@ -72,12 +72,13 @@ metadata:
   name: {{ include "larder.fullname" . }}-connection
   {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 data:
-  LARDER_ENDPOINTS: {{ printf "%s:7400" (include "larder.dnsName" (list . (include "larder.fullname" .))) | quote }}
+  {{- $service := include "larder.fullname" . }}
+  LARDER_ENDPOINTS: {{ printf "%s:7400" (include "larder.dnsName" (list . $service)) | quote }}
   LARDER_CLIENT_PORT: "7400"
   LARDER_PROTOCOL: grpc
   {{- if .Values.redis.enabled }}
   {{- $scheme := ternary "rediss" "redis" (eq (include "larder.redisProtocol" .) "tls") }}
-  LARDER_REDIS_URL: {{ printf "%s://%s:6379" $scheme (include "larder.dnsName" (list . (include "larder.fullname" .))) | quote }}
+  LARDER_REDIS_URL: {{ printf "%s://%s:6379" $scheme (include "larder.dnsName" (list . $service)) | quote }}
   {{- end }}
   {{- if .Values.keys.enabled }}
   LARDER_KEYS_DIR: /etc/larder/keys

@@ -3,3 +3,7 @@
 ---
 {{ tpl (toYaml .) $ }}
 {{- end }}
+{{- range .Values.literalObjects }}
+---
+{{ toYaml . }}
+{{- end }}

@@ -22,6 +22,23 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .interval }}
+{{- if $.ReplicaSets }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $fullname }}-replica
+  {{- include "larder.metadata" (dict "of" $ "labels" .labels) | nindent 2 }}
+spec:
+  selector:
+    matchLabels:
+      {{- $selector := include "larder.selector" (first $.ReplicaSets) | fromYaml }}
+      {{- omit $selector "app.kubernetes.io/component" | toYaml | nindent 6 }}
+  podMetricsEndpoints:
+    - port: http
+      path: /metrics
+      interval: {{ .interval }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.dashboard }}
@@ -65,14 +82,18 @@ metadata:
 {{- $own := . }}
 spec:
   groups:
-    {{- range $.Shards }}
+    {{- $promoted := $.Values.readReplicas.promoted }}
+    {{- range concat (ternary list $.Shards $promoted) $.ReplicaSets }}
     {{- $rules := list }}
+    {{- /* No write waits for a read replica, and any fault of its own makes it lag. */}}
+    {{- $votes := or $promoted (not .ReadReplicas) }}
     {{- range include "larder.alerts" . | fromYamlArray }}
-    {{- if not (has .alert $own.disabledAlerts) }}
+    {{- $applies := or $votes (has .alert (list "LarderNodeDown" "LarderLag")) }}
+    {{- if and $applies (not (has .alert $own.disabledAlerts)) }}
     {{- $rules = append $rules (set . "labels" (mergeOverwrite .labels $own.alertLabels)) }}
     {{- end }}
     {{- end }}
-    - name: {{ include "larder.shardName" . | quote }}
+    - name: {{ include "larder.workloadName" . | quote }}
       rules:
         {{- toYaml $rules | nindent 8 }}
     {{- end }}

@@ -1,11 +1,17 @@
 {{- include "larder.defaults" . -}}
 {{- if and .Values.networkPolicy.enabled (eq .Values.mode "statefulset") }}
-{{- range $shard := .Shards }}
+{{- range .Shards }}
 ---
+{{ include "larder.networkPolicy" . }}
+{{- end }}
+{{- end }}
+
+{{- define "larder.networkPolicy" -}}
+{{- $shard := . -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "larder.shardName" . | quote }}
+  name: {{ include "larder.workloadName" . | quote }}
   {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 spec:
   podSelector:
@@ -18,6 +24,15 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "larder.selector" . | nindent 14 }}
+        {{- if .Values.readReplicas.count }}
+        - podSelector:
+            matchLabels:
+              {{- $others := set (omit . "ReadReplicas") "ReadReplicas" (not .ReadReplicas) }}
+              {{- include "larder.selector" $others | nindent 14 }}
+        {{- end }}
+        {{- with .Values.networkPolicy.peers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       ports:
         - protocol: TCP
           port: peer
@@ -41,6 +56,12 @@ spec:
         - podSelector:
             matchLabels:
               larder/client: {{ include "larder.fullname" $shard | quote }}
+        {{- if $shard.Values.readReplicas.count }}
+        - podSelector:
+            matchLabels:
+              {{- $replicas := set (omit $shard "ReadReplicas") "ReadReplicas" true }}
+              {{- omit (include "larder.selector" $replicas | fromYaml) "app.kubernetes.io/component" | toYaml | nindent 14 }}
+        {{- end }}
         {{- toYaml . | nindent 8 }}
       {{- end }}
     - ports:
@@ -50,5 +71,4 @@ spec:
       from:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-{{- end }}
 {{- end }}

@@ -82,6 +82,9 @@ spec:
     # The nodes of all shards share only these labels with running pods of an earlier chart. The
     # pods of backups and of `helm test` have them too, but lack the named ports and get no traffic.
     {{- include "larder.releaseLabels" . | nindent 4 }}
+    {{- else if .Values.readReplicas.voters }}
+    # A standby has no other nodes. Their certificate has the name of this Service.
+    {{- include "larder.selector" (first .ReplicaSets | default .) | nindent 4 }}
     {{- else }}
     {{- include "larder.selector" . | nindent 4 }}
     {{- end }}

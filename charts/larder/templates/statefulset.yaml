@@ -10,14 +10,14 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "larder.shardName" . | quote }}
+  name: {{ include "larder.workloadName" . | quote }}
   {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 spec:
   replicas: {{ int .Values.replicas }}
   # Start all pods at once. Three nodes found a cluster and a majority restores it, so no pod may
   # wait until another is ready.
   podManagementPolicy: Parallel
-  serviceName: {{ include "larder.headless" . }}
+  serviceName: {{ include "larder.workloadName" . }}-headless
   selector:
     matchLabels:
       {{- include "larder.selector" . | nindent 6 }}

@@ -8,7 +8,7 @@
 {{- if gt (len $fullname) 52 -}}
 {{- fail (printf "the name %q has %d characters, but a StatefulSet allows at most 52: choose a shorter release name, or set fullnameOverride" $fullname (len $fullname)) -}}
 {{- end -}}
-{{- if and $values.backup.schedule (gt (len $fullname) 45) -}}
+{{- if and (or $values.backup.schedule $values.restore.enabled) (gt (len $fullname) 45) -}}
 {{- fail (printf "the name %q has %d characters, but the CronJob for backups allows at most 45: choose a shorter release name, or set fullnameOverride" $fullname (len $fullname)) -}}
 {{- end -}}
 
@@ -69,6 +69,34 @@
 {{- if not (include "larder.isSchedule" .) -}}
 {{- fail (printf "backup.schedule is %q, which is not a cron schedule of Kubernetes: give minute, hour, day of the month, month and day of the week, such as `0 3 * * *`; set the time zone in backup.timeZone" .) -}}
 {{- end -}}
+{{- end -}}
+
+{{- $store := $values.backup.objectStore -}}
+{{- if and $store.path (not $store.config.type) (not $store.existingSecret) -}}
+{{- fail "backup.objectStore.path is set, but not the kind of store: set backup.objectStore.config.type, such as s3" -}}
+{{- else if and (not $store.path) (or $store.config $store.existingSecret) -}}
+{{- fail "backup.objectStore has settings, but no path: set backup.objectStore.path to BUCKET/FOLDER" -}}
+{{- end -}}
+{{- /* The cluster whose backups are restored may still run, and depend on them. */ -}}
+{{- $source := $values.restore.path -}}
+{{- if not $values.restore.enabled -}}
+{{- else if and $source (not $store.path) -}}
+{{- fail "restore.path needs an object store: set backup.objectStore, or remove restore.path to restore from the backup volume" -}}
+{{- else if and $store.path (eq (print "/" ($source | default $store.path) | clean) (print "/" $store.path | clean)) -}}
+{{- fail (printf "a restored release needs a folder of its own, or it would prune the backups in %[1]s: set restore.path to %[1]s, and backup.objectStore.path to a new folder" $store.path) -}}
+{{- end -}}
+
+{{- $replicas := $values.readReplicas -}}
+{{- if and $replicas.count (eq $values.mode "daemonset") -}}
+{{- fail "readReplicas needs mode statefulset: remove it, or change the mode" -}}
+{{- else if and $replicas.count (gt (len $longest) 44) -}}
+{{- fail (printf "the name %q has %d characters, but read replicas allow at most 44: install a release with a shorter name or fullnameOverride" $longest (len $longest)) -}}
+{{- else if and $replicas.voters (or (int $values.replicas) (gt $shards 1) (not $replicas.count) (not $replicas.domain)) -}}
+{{- fail "readReplicas.voters makes this release a standby for one shard: set replicas to 0, shards to 1, readReplicas.count and readReplicas.domain" -}}
+{{- else if and $replicas.voters (include "larder.makesKeys" .) -}}
+{{- fail "a standby needs the credentials of its voters: copy their Secret, and set keys.existingSecret" -}}
+{{- else if and $replicas.promoted (or (not $replicas.voters) (lt (int $replicas.count) 3)) -}}
+{{- fail "readReplicas.promoted is only for a standby with three nodes or more: set readReplicas.voters and readReplicas.count, as docs/zones.md shows" -}}
 {{- end -}}
 
 {{- $memory := $values.resources.limits.memory -}}

@@ -42,6 +42,11 @@ FAST_SYNCS = 'larder_log_sync_seconds_bucket{le="0.1",' + NODE
 SLOW_SYNCS = 'larder_log_sync_seconds_bucket{le="1.0",' + NODE
 SYNCS = 'larder_log_sync_seconds_bucket{le="+Inf",' + NODE
 DISK_HUNG = "larder_disk_hung_seconds{" + NODE
+DISK_USED = "larder_disk_bytes{" + NODE
+DISK_FREE = "larder_disk_free_bytes{" + NODE
+HEADROOM = "larder_disk_headroom_bytes{" + NODE
+DISK_REFUSALS = "larder_disk_refusals_total{" + NODE
+OOM = 'larder_redis_failures_total{code="OOM",' + NODE
 DIFFERING = "larder_differing_members{" + NODE
 FREE = "kubelet_volume_stats_available_bytes{" + VOLUME
 SIZE = "kubelet_volume_stats_capacity_bytes{" + VOLUME
@@ -85,6 +90,9 @@ HEALTHY = {
     **each(SYNCS, "0+600x60"),
     **each(DISK_HUNG, "0x60"),
     **each(DIFFERING, "0x60"),
+    **each(DISK_USED, "1000x60"),
+    **each(DISK_FREE, "3000x60"),
+    **each(HEADROOM, "2000x60"),
     **each(FREE, "3000x60"),
     **each(SIZE, "4000x60"),
 }
@@ -138,6 +146,21 @@ CASES = {
     "a keyspace is full for Redis": (
         each(CAP_REACHED, "0x20 0+60x40", [0]),
         ["LarderWritesRefused"],
+    ),
+    "the disks are full for Redis": (
+        each(DISK_REFUSALS, "0x20 0+6x40", [0]),
+        ["LarderWritesRefused"],
+    ),
+    "Redis clients get OOM": (each(OOM, "0x20 0+6x40", [0]), ["LarderWritesRefused"]),
+    "writes nearly stop before each snapshot, on a volume that is mostly free": (
+        each(HEADROOM, "2000x20 " + "700 1500x4 " * 8, [1]),
+        ["LarderDiskFillsUp"],
+    ),
+    "a starting node reports no disk": (
+        each(HEADROOM, "2000x20 0x3 2000x40", [1])
+        | each(DISK_FREE, "3000x20 0x3 3000x40", [1])
+        | each(DISK_USED, "1000x20 0x3 1000x40", [1]),
+        [],
     ),
     "one write was too much": (each(CAP_REACHED, "0x20 1x40", [0]), []),
     "many requests fail": (each(FAILED, "0x20 0+60x40"), ["LarderErrors"]),
@@ -243,6 +266,27 @@ RARE_SCRAPE_CASES = {
         | each(FAILED, "0+60x60"),
         ["LarderKeyspaceFrozen", "LarderNoLeader 0", "LarderSlowDisk 0", "LarderErrors 0"],
     ),
+}
+
+
+def replicas(series):
+    """The same series for the pods and volumes of the read replicas."""
+    return {key.replace("larder-", "larder-replica-"): values for key, values in series.items()}
+
+
+REPLICAS_UP = replicas(HEALTHY | each(LEADER, "0x60"))
+# These replace series of `REPLICAS_UP`, with or without healthy voters in the release.
+REPLICA_CASES = {
+    "the read replicas are well": ({}, []),
+    "a read replica is down": (replicas(each(UP, "0x60", [2])), ["LarderNodeDown"]),
+    "a read replica is pending": (replicas(WITHOUT_NODE_2), ["LarderNodeDown"]),
+    "the read replicas are cut off": (replicas(each(LAG_SECONDS, "0x20 60+60x40")), ["LarderLag"]),
+    "no write waits for a read replica's disk": (replicas(each(FAST_SYNCS, "0+500x60")), []),
+}
+# A promoted standby has all alerts.
+PROMOTED_CASES = {
+    name: (replicas(CASES[name][0]), CASES[name][1])
+    for name in ("all is well", "no pod exists", "a disk is slow", "a volume fills up")
 }
 
 

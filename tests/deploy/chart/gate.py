@@ -47,6 +47,7 @@ MANIFESTS = {
     "client-pod.yaml",
     "backup-to-object-store.yaml",
     "bench-job.yaml",
+    "import-job.yaml",
     "production-application.yaml",
     "undo-flush-job.yaml",
 }
@@ -910,7 +911,7 @@ def the_example_pods_work_with_production():
                 continue
             if "keys" not in [mount["name"] for mount in container.get("volumeMounts", [])]:
                 raise Failed(f"{what} has no CA certificate")
-            if container["args"][0] in ("backup", "restore"):
+            if container["args"][0] in ("backup", "restore", "import"):
                 found, wanted = (each["resources"]["limits"] for each in (container, backup))
                 report(rules.unlike(f"{what}: the limits", found, wanted))
 
@@ -1818,6 +1819,156 @@ def sidecars_and_init_containers():
         report(rules.unlike("a container's own securityContext", security[-1], own))
 
 
+STORE = {"path": "bucket/larder", "config": {"type": "s3"}, "existingSecret": "store"}
+STANDBY = {
+    "replicas": 0,
+    "keys": {"existingSecret": "larder-keys"},
+    "readReplicas": {"count": 3, "domain": "us.example", "voters": "larder-{name}.eu.example:7401"},
+}
+
+
+def of_kind(objects: list[dict], kind: str) -> list[dict]:
+    return [each for each in objects if each["kind"] == kind]
+
+
+@test
+def jobs_reach_an_object_store_and_keep_its_credentials_apart():
+    """tests/deploy/store runs their commands."""
+    backup = {"schedule": "@daily", "objectStore": STORE, "affinity": {"podAffinity": {}}}
+    backup["podPatch"] = {"spec": {"runtimeClassName": "gvisor"}}
+    values = {"backup": backup, "restore": {"enabled": True, "path": "bucket/lost"}}
+    made = render(values, template(values))
+    report(invalid(made.objects, KUBERNETES[0]))
+    report(rules.unlike("the claims", of_kind(made.objects, "PersistentVolumeClaim"), []))
+    (job,) = of_kind(made.objects, "Job")
+    for pod in rules.backup_pod(made.objects), job["spec"]["template"]["spec"]:
+        found = [pod[name] for name in ("serviceAccountName", "affinity", "runtimeClassName")]
+        report(rules.unlike("the pod", found, ["larder-backup", backup["affinity"], "gvisor"]))
+        for _, container in rules.containers(pod):
+            secured = container["securityContext"], made.node["securityContext"]
+            report(rules.unlike(f"the security context of {container['name']}", *secured))
+            has_keys = "keys" in [mount["name"] for mount in container["volumeMounts"]]
+            if has_keys == ("secretRef" in container["envFrom"][0]):
+                raise Failed(f"{container['name']} has both kinds of credentials, or none")
+    (upgraded,) = of_kind(parsed(template(values | {"image": {"tag": "next"}})), "Job")
+    if upgraded["metadata"]["name"] == job["metadata"]["name"]:
+        raise Failed("an upgrade would change the pod of a Job, which Kubernetes refuses")
+
+
+@test
+def a_restore_that_has_skipped_keys_is_not_retried():
+    """The retry would find the cluster restored, and complete the Job."""
+    for values in [
+        {"restore": {"enabled": True}},
+        {"restore": {"enabled": True, "path": "bucket/lost"}, "backup": {"objectStore": STORE}},
+    ]:
+        (job,) = of_kind(parsed(template(values)), "Job")
+        for version in KUBERNETES:
+            report(invalid([job], version))
+        pod = job["spec"]["template"]["spec"]
+        (name,) = [each["name"] for each in pod["containers"] if each["args"][0] == "restore"]
+        codes = {"containerName": name, "operator": "In", "values": [3]}
+        wanted = {"rules": [{"action": "FailJob", "onExitCodes": codes, "onPodConditions": []}]}
+        report(rules.unlike("the failure policy", job["spec"].get("podFailurePolicy"), wanted))
+        report(rules.unlike("the restart policy that it needs", pod["restartPolicy"], "Never"))
+
+
+def folders(objects: list[dict], kind: str) -> set[str]:
+    """The folders in the object store that the one Job or CronJob names."""
+    (made,) = of_kind(objects, kind)
+    return set(re.findall(r'"store:([^"]*)"', json.dumps(made)))
+
+
+@test
+def a_release_with_the_values_of_another_prunes_none_of_its_backups():
+    values = {"backup": {"schedule": "@daily", "objectStore": STORE}}
+    for same in "", "bucket/larder", "/bucket//larder/":
+        said = template(values | {"restore": {"enabled": True, "path": same}}, ok=False)
+        if "a folder of its own" not in said:
+            raise Failed(f"the refusal of restore.path={same} is: {said}")
+    restore = {"restore": {"enabled": True, "path": "bucket/lost"}}
+    if "needs an object store" not in template(restore, ok=False):
+        raise Failed("restore.path has no effect without an object store")
+    restored = parsed(template(values | restore))
+    report(rules.unlike("what the restore reads", folders(restored, "Job"), {"bucket/lost"}))
+    report(rules.unlike("what it prunes", folders(restored, "CronJob"), {"bucket/larder"}))
+    found = folders(parsed(template(values | STANDBY)), "CronJob")
+    report(rules.unlike("what a standby prunes", found, {"bucket/larder/us.example"}))
+
+
+@test
+def alerts_cover_read_replicas_and_a_promoted_standby():
+    metrics = {"metrics": {kind: {"enabled": True} for kind in ("podMonitor", "prometheusRule")}}
+    promoted = laid_over(STANDBY, {"readReplicas": {"promoted": True}})
+    for values, cases, healthy in [
+        ({"readReplicas": {"count": 3}}, alerts.REPLICA_CASES, alerts.HEALTHY | alerts.REPLICAS_UP),
+        (STANDBY, alerts.REPLICA_CASES, alerts.REPLICAS_UP),
+        (promoted, alerts.PROMOTED_CASES, alerts.replicas(alerts.HEALTHY)),
+    ]:
+        objects = parsed(template(values | metrics))
+        (rule,) = of_kind(objects, "PrometheusRule")
+        report(filter(None, [alerts.wrong(rule["spec"]["groups"], WORK, cases, healthy)]))
+        monitors = [it["spec"]["selector"]["matchLabels"] for it in of_kind(objects, "PodMonitor")]
+        for each in of_kind(objects, "StatefulSet"):
+            labels = each["spec"]["template"]["metadata"]["labels"].items()
+            count = sum(monitor.items() <= labels for monitor in monitors)
+            report(rules.unlike(f"the PodMonitors of {each['metadata']['name']}", count, 1))
+
+
+@test
+def read_replicas_match_nothing_of_the_voters():
+    for shards in 1, 2:
+        values = {"shards": shards, "nodeSelector": {"zone": "a"}}
+        before = parsed(template(values))
+        own = {"count": 2, "nodeSelector": {"zone": "b"}}
+        after = parsed(template(values | {"readReplicas": own}))
+        report(invalid(after, KUBERNETES[0]))
+        changed = {each["kind"] for each in before if each not in after}
+        report(rules.unlike("what read replicas change", changed, {"NetworkPolicy"}))
+        added = [each for each in of_kind(after, "StatefulSet") if each not in before]
+        report(rules.unlike("their StatefulSets", len(added), shards))
+        for pod in (each["spec"]["template"] for each in added):
+            report(rules.unlike("their placement", pod["spec"]["nodeSelector"], {"zone": "b"}))
+            selecting = []
+            for each in after:
+                selector = each.get("spec", {}).get("selector")
+                wanted = selector.get("matchLabels", selector) if selector else None
+                if wanted and wanted.items() <= pod["metadata"]["labels"].items():
+                    selecting.append((each["kind"], each in before))
+            wanted = [("Service", False), ("Service", False), ("StatefulSet", False)]
+            report(rules.unlike("what selects them", sorted(selecting), wanted))
+
+
+@test
+def a_standby_admits_its_voters_and_can_be_promoted():
+    peers = [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
+    for promoted in False, True:
+        values = {"readReplicas": {"promoted": promoted}, "networkPolicy": {"peers": peers}}
+        objects = parsed(template(laid_over(STANDBY, values)))
+        report(invalid(objects, KUBERNETES[0]))
+        (running,) = [each for each in of_kind(objects, "StatefulSet") if each["spec"]["replicas"]]
+        env = running["spec"]["template"]["spec"]["containers"][0]["env"]
+        is_replica = "LARDER_READ_REPLICA" in [entry["name"] for entry in env]
+        report(rules.unlike("whether its pods are read replicas", is_replica, not promoted))
+        (service,) = [it for it in of_kind(objects, "Service") if it["metadata"]["name"] == RELEASE]
+        selectors = service["spec"]["selector"], running["spec"]["selector"]["matchLabels"]
+        report(rules.unlike("the selector of the client Service", *selectors))
+        report(rules.unlike("the pods of `helm test`", len(of_kind(objects, "Pod")), int(promoted)))
+        for policy in of_kind(objects, "NetworkPolicy"):
+            report(rules.unlike("the peers", policy["spec"]["ingress"][0]["from"][-1:], peers))
+    for wrong in {"replicas": 3}, {"shards": 2}, {"keys": {"existingSecret": ""}}:
+        if "standby" not in template(STANDBY | wrong, ok=False):
+            raise Failed(f"the refusal of {wrong} does not say what a standby needs")
+
+
+@test
+def literal_objects_keep_their_templates():
+    data = {"rule": "{{ $labels.pod }}", "secret": "{{ .token }}"}
+    given = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "own"}, "data": data}
+    if given not in parsed(template({"literalObjects": [given]})):
+        raise Failed("the object has changed")
+
+
 @test
 def a_patch_changes_only_what_it_names():
     mount = {"name": "data", "mountPath": "/more", "subPath": "more"}
@@ -2066,6 +2217,8 @@ def the_helm_commands_of_the_manual_work():
     for name, text in (manual() | {"the notes": notes({}) + notes({"shards": 2})}).items():
         text = re.sub(r"\\\n#?", " ", text)
         lines = re.findall(r"^[# ]*(helm (?:install|upgrade) .*)", text, re.M)
+        # The commands that follow the values of a standby are for that release.
+        standby = re.search(r"```yaml\n( *replicas: 0\n.*?)```", text, re.S)
         for command in lines + re.findall(r"`(helm (?:install|upgrade) [^`]+)`", text):
             _, verb, *words = shlex.split(command, comments=True)
             if words[:2] not in (["larder", "charts/larder"], ["larder", "CHART"]):
@@ -2075,7 +2228,8 @@ def the_helm_commands_of_the_manual_work():
                 raise Failed(f"{name}: `{command}` lacks --reuse-values or the namespace")
             sets = [f"--set={value}" for flag, value in zip(words, words[1:]) if flag == "--set"]
             if sets:
-                template({"shards": 2}, *sets)
+                is_standby = standby and command in text[standby.end() :]
+                template(yaml.safe_load(standby[1]) if is_standby else {"shards": 2}, *sets)
             count += 1
     print(f"{count} commands")
 

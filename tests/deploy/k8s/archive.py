@@ -78,9 +78,9 @@ def member(path: str, mode: int, owner: str = "0:0", directory: bool = False) ->
 class Stage:
     """The image's configuration and the files of its only layer, as the stage defines them."""
 
-    def __init__(self, text: str, binary: bytes):
+    def __init__(self, text: str, binary: bytes, notices: bytes = b""):
         self.config: dict = {"Env": [], "Labels": {}, "ExposedPorts": {}}
-        self.binary = binary
+        self.binary, self.notices = binary, notices
         self.members: dict[str, tuple[tarfile.TarInfo, bytes]] = {}
         for name, rest in last_stage(text):
             take = getattr(self, f"take_{name.lower()}", None)
@@ -121,6 +121,8 @@ class Stage:
 
     def take_copy(self, rest: str) -> None:
         *flags, source, target = rest.split()
+        if source.endswith("/notices") and not self.notices:
+            return
         owner = next((f.removeprefix("--chown=") for f in flags if f.startswith("--chown=")), "0:0")
         parents = Path(target.lstrip("/")).parents
         for parent in reversed(list(parents)[:-1]):
@@ -128,18 +130,20 @@ class Stage:
         path = target.lstrip("/")
         if source.endswith("/larder"):
             self.members[path] = member(path, 0o755, owner), self.binary
+        elif source.endswith("/notices"):
+            self.members[path] = member(path, 0o644, owner), self.notices
         elif source.endswith("/data"):
             self.members[path] = member(path, 0o755, owner, directory=True), b""
         else:
             raise ValueError(
-                f"COPY {source}: only the binary and the empty data directory are known here"
+                f"COPY {source}: only the binary, its notices and the data directory are known here"
             )
 
 
-def archive(binary: bytes, name: str, dockerfile: str) -> bytes:
+def archive(binary: bytes, name: str, dockerfile: str, notices: bytes = b"") -> bytes:
     """The docker archive: manifest, configuration and layer."""
     machine = architecture(binary)
-    stage = Stage(dockerfile, binary)
+    stage = Stage(dockerfile, binary, notices)
     layer = tar(list(stage.members.values()))
     config = json.dumps(
         {
@@ -167,11 +171,13 @@ def main() -> int:
     parser.add_argument("binary", type=Path)
     parser.add_argument("--name", required=True)
     parser.add_argument("--out", type=Path, required=True)
+    parser.add_argument("--notices", type=Path)
     options = parser.parse_args()
     if not re.fullmatch(r"[a-z0-9][a-z0-9._/:-]*:[A-Za-z0-9_][A-Za-z0-9_.-]*", options.name):
         parser.error(f"`{options.name}` is not an image name; write it as NAME:TAG")
     try:
-        data = archive(options.binary.read_bytes(), options.name, DOCKERFILE.read_text())
+        notices = options.notices.read_bytes() if options.notices else b""
+        data = archive(options.binary.read_bytes(), options.name, DOCKERFILE.read_text(), notices)
     except (OSError, ValueError) as error:
         print(f"{options.binary}: {error}", file=sys.stderr)
         return 1

@@ -201,8 +201,10 @@ def page_works(page: Path, home: Path) -> None:
         plain.append(f"venv/bin/python -c {shlex.quote(program)} > printed\n")
     if plain:
         with servers(home):
-            # The README has written this key before the guide reads it.
-            succeeds("larder set greeting hello\n" + "".join(plain), home)
+            # The README has written this key before the guide reads it. Before an import, only the
+            # source has keys.
+            writer = "redis-cli -h 10.0.0.5" if page.stem == "migrating" else "larder"
+            succeeds(f"{writer} set greeting hello\n" + "".join(plain), home)
     if program:
         prints_its_comments(program, (home / "printed").read_text())
     for script in with_keys:

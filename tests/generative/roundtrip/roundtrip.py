@@ -11,7 +11,9 @@ from functools import cache, partial
 from pathlib import Path
 
 import full
+import jobs
 import shortages
+import sources
 from contents import Contents
 from harness.installation import fast_directory
 from harness.servers import Larder, Redis
@@ -101,6 +103,12 @@ def all_checks(seeds: range, servers: list[str], is_long: bool) -> dict[str, Cal
     with_server = [shortages.follow, shortages.rounding] if is_long else [shortages.follow]
     for check in with_server if servers else []:
         found[f"shortages:{check.__name__}"] = partial(check, server=servers[0].partition("=")[2])
+    found |= {f"jobs:{check.__name__}": check for check in jobs.ALL}
+    paths = [server.partition("=")[::2] for server in servers]
+    for check in sources.WITH_NEWEST + sources.WITH_ANY:
+        is_newest = check in sources.WITH_NEWEST
+        for name, path in paths if is_long else paths[-1:] if is_newest else paths[:1]:
+            found[f"sources:{check.__name__}:{name}"] = partial(check, server=path)
     if is_long:
         largest = partial(shortages.large_values, memory_mib=4096, strings=4)
         found["shortages:largest_values"] = largest

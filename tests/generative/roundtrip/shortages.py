@@ -5,6 +5,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+from harness.resp import ReplyError
 from harness.servers import Redis, Server, run
 from harness.timeouts import converges, eventually
 from tools import MIB, Cluster, assert_equal
@@ -142,6 +143,44 @@ def full_keyspace(binary: str, home: Path) -> None:
             said = target.tool("load", lines, "--keyspace", 3).said
             assert "continuing after" in said, said
             assert target.keyspaces()["3"]["keys"] == 3000
+
+
+def pending_entries(binary: str, home: Path) -> None:
+    """Consumers have taken full keyspaces beyond their max memory. The same settings hold them."""
+    file = home / "queues.backup"
+    own = "--max-memory", "1MiB", "--policy", "noeviction", "--shard", 0
+    #: The streams of each keyspace. Other keys come before and after them in the backup.
+    queues = {0: ["jobs"], **{number: [f"jobs:{n}" for n in range(20)] for number in (1, 2)}}
+    with Cluster(binary, home / "source", shards=2) as source:
+        source.tool("limits", "set", "--max-memory", "6MiB")
+        source.tool("keyspace", "set", "default", "--policy", "noeviction")
+        for number in 1, 2:
+            source.tool("keyspace", "create", number, *own)
+        source.tool("keyspace", "spread", 1, "--force")
+        source.write({3: small_keys(100)})
+        client = source.connect()
+        for number, streams in queues.items():
+            client.pipeline([["SELECT", number], ["SET", "!", 1], ["SET", "~", 1]])
+            client.pipeline([["XGROUP", "CREATE", one, "g", 0, "MKSTREAM"] for one in streams])
+            jobs = [["XADD", one, "*", "job", "x" * 900] for one in streams] * (100 // len(streams))
+            while not all(isinstance(reply, ReplyError) for reply in client.pipeline(jobs)):
+                pass
+            read = "XREADGROUP", "GROUP", "g", "c", "COUNT", 100 // len(streams), "STREAMS"
+            assert all(client.call(*read, one, ">") for one in streams)
+        expected, settings, stored = source.keys(), source.settings(), source.keyspaces()
+        assert stored["1"]["bytes"] > 2 * MIB and stored["2"]["bytes"] > MIB, stored
+        source.tool("backup", file)
+    with Cluster(binary, home / "target", shards=2) as target:
+        # Another key gets no share of that allowance, so the first run ends in the middle.
+        target.tool("limits", "set", "--max-memory", "6MiB")
+        target.tool("keyspace", "create", 2, *own)
+        target.write({2: [["SET", "other", "x" * 5000]]})
+        target.tool("restore", file, code=1)
+        target.write({2: [["DEL", "other"]]})
+        assert "continuing after" in target.tool("restore", file).said
+        assert target.settings() == settings, target.settings()
+        assert_equal(expected, target.keys(), "restored")
+        target.tool("set", "another", "key", "--keyspace", 2, code=1)
 
 
 def expired_field(binary: str, home: Path) -> None:
@@ -334,6 +373,7 @@ WITHIN_LARDER = [
     large_values,
     refused_keys,
     full_keyspace,
+    pending_entries,
     expired_field,
     policies,
     emptied_keyspace,

@@ -61,7 +61,8 @@ class Cluster(Installation, Server):
 
     def tool(self, *arguments, code: int | None = 0, stdin: bytes = b"") -> Done:
         """Runs a command, which must end with this code and stay within the memory of a Job."""
-        line = [sys.executable, "-S", "-c", MEASURE, *self.line(*arguments, "--timeout", "60s")]
+        patience = [] if "--timeout" in arguments else ["--timeout", "60s"]
+        line = [sys.executable, "-S", "-c", MEASURE, *self.line(*arguments, *patience)]
         ended = subprocess.run(
             line, env=self.env, input=stdin, capture_output=True, timeout=600, check=False
         )

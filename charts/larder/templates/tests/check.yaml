@@ -1,5 +1,6 @@
 {{- include "larder.defaults" . -}}
-{{- if or (eq .Values.mode "daemonset") (gt (int .Values.replicas) 0) }}
+{{- $promoted := .Values.readReplicas.promoted -}}
+{{- if or (eq .Values.mode "daemonset") (gt (int .Values.replicas) 0) $promoted }}
 # `helm test`: writes and reads through the client Service, like any client.
 apiVersion: v1
 kind: Pod
@@ -20,7 +21,7 @@ spec:
       args:
         - check
         {{- $voters := list }}
-        {{- range .Shards }}
+        {{- range ternary .ReplicaSets .Shards $promoted }}
         {{- $voters = append $voters (include "larder.voters" .) | uniq }}
         {{- end }}
         {{- /* The flag applies to every shard. */}}

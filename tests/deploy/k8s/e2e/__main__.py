@@ -10,6 +10,7 @@ from pathlib import Path
 
 # Most of these only register their steps.
 from . import (  # noqa: F401
+    disaster,
     drill,
     examples,
     failover,
@@ -59,6 +60,22 @@ def options() -> argparse.Namespace:
         type=Path,
         metavar="FILE",
         help="the image's `larder`, to run on this host; without it, the step `drill` is skipped",
+    )
+    parser.add_argument(
+        "--object-store",
+        type=Path,
+        metavar="DIR",
+        help="the output of tests/tools/object-store; without it, the steps `bucket` and "
+        "`disaster` are skipped",
+    )
+    parser.add_argument(
+        "--valkey", metavar="FILE", help="valkey-server, from which the step `disaster` imports"
+    )
+    parser.add_argument(
+        "--phases",
+        default=",".join(disaster.PHASES),
+        metavar="PHASE,...",
+        help="only these phases of the step `disaster`; default: %(default)s",
     )
     parser.add_argument(
         "--namespace",
@@ -140,6 +157,9 @@ def options() -> argparse.Namespace:
     unknown = [name for name in wanted + excluded if name not in names]
     if unknown:
         parser.error(f"there is no step {', '.join(unknown)}; --list names them")
+    chosen.phases = chosen.phases.split(",")
+    if not set(chosen.phases) <= set(disaster.PHASES):
+        parser.error(f"--phases: choose among {', '.join(disaster.PHASES)}")
     chosen.steps = [
         step
         for step in STEPS

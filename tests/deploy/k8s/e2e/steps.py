@@ -50,14 +50,13 @@ BACKUPS = ["backup.schedule=0 3 1 1 *", "backup.keep=2"]
 
 @step(
     "backup",
-    "the chart's job makes three backups and keeps two; a lost key is restored from the last one",
+    "the chart's job makes three backups and keeps two; its other job restores a lost key",
     values=lambda run: [run.values(*BACKUPS)],
 )
 def backup(run: Run) -> None:
     fleet = run.fleet
     fleet.helm.upgrade(fleet.release, run.values(*BACKUPS))
     cron_job = f"{fleet.release}-backup"
-    template = fleet.kube.get("cronjob", cron_job)["spec"]["jobTemplate"]
 
     def said(job: str) -> str:
         """Waits for the end of a job, and returns its output."""
@@ -71,25 +70,17 @@ def backup(run: Run) -> None:
         eventually(f"job {job} to end", ended, 90, every=0.5)
         return fleet.kube("logs", f"job/{job}")
 
-    def run_job(name: str, *arguments: str) -> str:
-        """Runs `larder` beside the backups, as the chart does."""
-        spec = json.loads(json.dumps(template["spec"]))
-        spec["template"]["spec"]["containers"][0]["args"] = arguments
-        job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec}
-        fleet.kube.apply(job)
-        return said(name)
-
     pod = fleet.pods()[0].name
     fleet.kube.larder(pod, "set", "precious", "saved")
-    files = []
     for number in range(3):
         fleet.kube("create", "job", f"backup-{number}", f"--from=cronjob/{cron_job}")
         output = said(f"backup-{number}")
-        files += re.findall(r" to (/backups/\S+)", output)
         if (number == 2) != ("removed 1 old backup" in output):
             raise Failed(f"backup {number} of 3 said: {output}")
     fleet.kube.larder(pod, "delete", "precious")
-    run_job("restore", "restore", files[-1])
+    fleet.helm.upgrade(fleet.release, run.values(*BACKUPS, "restore.enabled=true"))
+    (job,) = fleet.kube.items("jobs", "--selector", "app.kubernetes.io/component=restore")
+    said(job["metadata"]["name"])
     found = fleet.kube.larder(pod, "get", "precious").stdout.strip()
     if found != "saved":
         raise Failed(f"the restored key has the value {found!r}")
