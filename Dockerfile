@@ -8,7 +8,7 @@
 # The binary is the one of a release (packages/binary). `--build-arg BINARY=quick` compiles once
 # instead of twice, and the nodes are slower.
 
-ARG RUST_VERSION=1.88
+ARG RUST_VERSION=1.100
 ARG BINARY=release
 
 FROM rust:${RUST_VERSION}-bookworm AS manifests
@@ -55,6 +55,9 @@ RUN mkdir -p /image/data \
 
 # hadolint ignore=DL3006
 FROM ${BINARY} AS build
+WORKDIR /larder
+COPY packages/notices packages/
+RUN packages/notices > /image/notices
 
 FROM scratch
 LABEL org.opencontainers.image.title="larder" \
@@ -62,6 +65,7 @@ LABEL org.opencontainers.image.title="larder" \
       org.opencontainers.image.version="0.7.0" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /image/larder /usr/local/bin/larder
+COPY --from=build /image/notices /usr/share/doc/larder/THIRD-PARTY-NOTICES
 # Empty. A new volume mounted here inherits this owner, so that the node can write to it.
 COPY --from=build --chown=65532:65532 /image/data /var/lib/larder
 ENV PATH="/usr/local/bin"

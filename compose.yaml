@@ -12,6 +12,8 @@ name: larder
 
 x-node: &node
   image: larder
+  # No registry has this image: larder-0 builds it.
+  pull_policy: never
   command: [serve]
   restart: unless-stopped
   # Gives the node time to transfer leadership and finish the requests in progress.

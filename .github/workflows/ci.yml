@@ -6,18 +6,20 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  # A release waits for it.
+  workflow_call:
 
 permissions:
   contents: read
 
 # A push to a pull request cancels the run of its previous commit.
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 env:
   # Pinned, because each release of clippy has new lints.
-  RUST_VERSION: 1.95.0
+  RUST_VERSION: "1.100"
   KIND_VERSION: v0.29.0
 
 jobs:
@@ -36,6 +38,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+
+      - uses: ./.github/languages
 
       - name: Install Rust
         run: |
@@ -64,6 +68,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+
+      - uses: ./.github/languages
 
       - name: Install Rust
         run: |

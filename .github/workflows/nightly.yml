@@ -11,7 +11,7 @@ permissions:
 
 env:
   # The same as in ci.yml, because a seed repeats its run only on the same build.
-  RUST_VERSION: 1.95.0
+  RUST_VERSION: "1.100"
 
 jobs:
   simulation:
@@ -21,6 +21,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+
+      - uses: ./.github/languages
 
       - name: Install Rust
         run: |
