@@ -25,7 +25,8 @@ use tokio::{
     time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, transport::Channel};
+use tonic::{Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
+use tonic_prost::ProstCodec;
 
 use super::{MAX_MESSAGE_BYTES, call};
 use crate::{
@@ -50,7 +51,7 @@ threshold! {
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// A request that may take the stream.
-pub(super) trait Streamed: Unary + Sized {
+pub(super) trait Streamed: Unary<Answer: 'static> + Sized + 'static {
     const WRITES: bool;
 
     fn into_request(self) -> Request;
@@ -142,7 +143,10 @@ impl Connection {
         let is_large = Q::WRITES
             && (MAX_ANSWER_BYTES.reached_if(answer_bytes > MAX_ANSWER_BYTES.get())
                 || MAX_REQUEST_BYTES.reached_if(request.encoded_len() > MAX_REQUEST_BYTES.get()));
-        let mut pending = match if is_large { Err(request) } else { self.send_on_stream(request) } {
+        if is_large {
+            return Box::pin(call_with_one_copy(self.channel.clone(), request)).await;
+        }
+        let mut pending = match self.send_on_stream(request) {
             Ok(pending) => pending,
             Err(request) => return Box::pin(call(self.channel.clone(), &request)).await,
         };
@@ -195,6 +199,19 @@ impl Connection {
         });
         CallStream::Begun { calls, next_id: 0, phase }
     }
+}
+
+/// As [`call`], but encodes the request straight into the send buffer. A write's
+/// [`Cost`](crate::state::Cost) has the memory for its encoded command, and for one copy of that.
+async fn call_with_one_copy<Q: Streamed>(
+    channel: Channel,
+    request: Q,
+) -> Result<Q::Answer, Status> {
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let not_ready = |error| Status::unknown(format!("the connection is not ready: {error}"));
+    grpc.ready().await.map_err(not_ready)?;
+    let (request, path) = (tonic::Request::new(request), PathAndQuery::from_static(Q::PATH));
+    Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
 }
 
 /// Opens a stream, and hands each response to its caller.

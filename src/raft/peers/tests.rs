@@ -1,5 +1,6 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
+use futures::{FutureExt, future::BoxFuture};
 use openraft::{
     RaftNetworkFactory,
     network::{RPCOption, RaftNetworkV2},
@@ -211,4 +212,22 @@ async fn a_call_on_the_stream_fails_as_one_of_its_own() {
     while connection.streamed_calls() > 0 {
         assert_ne!(refusal().await.0, Code::FailedPrecondition);
     }
+}
+
+/// The send buffer is filled later, by the task of the connection.
+#[tokio::test]
+async fn a_large_write_is_copied_only_into_its_send_buffer() {
+    const BYTES: usize = 8 << 20;
+    let me = peers("0", Uuid::from_u128(10), Arc::new(TableResolver::new()));
+    let connection = me.connection("1", TrafficClass::Forward).unwrap();
+    let request =
+        pb::ForwardRequest { commands: vec![vec![0; BYTES].into()], ..Default::default() };
+    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().unwrap();
+    let copies = |begun: BoxFuture<'_, _>| {
+        let before = allocated.get();
+        drop(begun.now_or_never());
+        (allocated.get() - before) as usize / BYTES
+    };
+    assert_ne!(copies(call(connection.channel.clone(), &request).boxed()), 0);
+    assert_eq!(copies(connection.call(request.clone(), 0).boxed()), 0);
 }
