@@ -1067,9 +1067,10 @@ pub struct PublishRequest {
     /// In the order in which they were published.
     #[prost(message, repeated, tag = "2")]
     pub messages: ::prost::alloc::vec::Vec<Published>,
-    /// For each run of messages with consecutive numbers, six little-endian numbers of 8 bytes: the
-    /// source, number and part of the first message, the shard and term of the leader that has relayed
-    /// them, and their count. Releases before 0.7 send none.
+    /// For each run of consecutive messages, eight little-endian numbers of 8 bytes: the source,
+    /// number and part of the first message, the shard and term of the leader that has relayed it, its
+    /// index in that term, 1 if the messages are repeated, and their count. Releases before 0.7 send
+    /// none.
     #[prost(bytes = "bytes", tag = "3")]
     pub tags: ::prost::bytes::Bytes,
     /// Whether the receiver, as the leader, must put the messages in order and relay them to all
@@ -1082,6 +1083,10 @@ pub struct PublishRequest {
     /// With a revision: the size of the messages in the next call. 0 after the last one.
     #[prost(uint64, tag = "6")]
     pub next_bytes: u64,
+    /// The term of a new leader, which asks for the recent messages of earlier leaders. The receiver
+    /// then drops any more that those send. From feature level 7.
+    #[prost(uint64, tag = "7")]
+    pub recall_term: u64,
 }
 impl ::prost::Name for PublishRequest {
     const NAME: &'static str = "PublishRequest";
@@ -1111,8 +1116,16 @@ impl ::prost::Name for Published {
         "/larder.raft.v1.Published".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PublishResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PublishResponse {
+    /// For a recall, the recent messages. For a call to the leader, messages that are waiting for the
+    /// next call to the sender.
+    #[prost(message, repeated, tag = "1")]
+    pub messages: ::prost::alloc::vec::Vec<Published>,
+    /// As in PublishRequest.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub tags: ::prost::bytes::Bytes,
+}
 impl ::prost::Name for PublishResponse {
     const NAME: &'static str = "PublishResponse";
     const PACKAGE: &'static str = "larder.raft.v1";

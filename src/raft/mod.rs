@@ -84,7 +84,9 @@ pub use peers::client::{EncodedCommand, MemberClient};
 pub use peers::handshake;
 pub use peers::hello::{HelloAnswer, hello};
 pub use peers::membership_request::{MembershipRequest, Newcomer, PendingRequest};
-pub use peers::messages::{MessageCall, MessageId, Purpose, Tag, Tagged, pack_tags, with_tags};
+pub use peers::messages::{
+    MessageCall, MessageId, Purpose, Rank, Tag, Tagged, pack_tags, with_tags,
+};
 pub use peers::round_trips::RoundTrips;
 pub use peers::{Directory, GROUP, LocalNode, Peers};
 pub use quorum::Witness;

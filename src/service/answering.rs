@@ -363,12 +363,12 @@ impl Answering {
                 let words = router.host.answer_redis(from, &words).ok_or_else(unknown)?;
                 encode(&pb::Words { words, ..Default::default() })
             }
-            Request::Publish(pb::Words { words, tags, .. }) => {
+            Request::Publish(pb::Words { from, words, tags }) => {
                 let mut words = words.into_iter();
                 let next = || Some(Published { channel: words.next()?, message: words.next()? });
                 let messages = with_tags(std::iter::from_fn(next), &tags);
                 let call = MessageCall { purpose: Purpose::Deliver, messages };
-                router.host.answer_messages(call).await?;
+                router.host.answer_messages(from, call).await?;
                 Bytes::new()
             }
             Request::LearnFrom(shard) => {

@@ -26,7 +26,7 @@ use super::{
     Peers, TrafficClass,
     connection::{Connection, Streamed},
     membership_request::{self, MembershipRequest},
-    messages::MessageCall,
+    messages::{MessageCall, Tagged},
 };
 use crate::{
     context::WriteDeadline,
@@ -265,13 +265,13 @@ impl<'a> MemberClient<'a> {
         Ok(Page { events: events.iter().filter_map(read).collect(), next, more })
     }
 
-    /// Sends Pub/Sub messages to the member.
+    /// Sends Pub/Sub messages to the member, and returns those of its reply.
     ///
     /// # Errors
     /// `Unavailable` if it does not answer in time, or refuses a call for the leader.
-    pub async fn publish(&self, call: MessageCall, deadline: Instant) -> Result<()> {
+    pub async fn publish(&self, call: MessageCall, deadline: Instant) -> Result<Vec<Tagged>> {
         let request = pb::PublishRequest { header: self.header(), ..call.into() };
-        self.ask(TrafficClass::Publish, &request, deadline).await.map(drop)
+        self.ask(TrafficClass::Publish, &request, deadline).await.map(Into::into)
     }
 
     /// Sends an internal message to the member's Redis layer, and returns the answer. Both are

@@ -14,7 +14,8 @@
 //!
 //! # Invariants
 //! - A publisher gets its reply only once its messages have their place in the order. That is the
-//!   commit for a transaction, and the leader's outboxes for a plain message.
+//!   commit for a transaction. For a plain message, it is the arrival at the publisher's own node,
+//!   so that the leader never has the only copy. After a failover, `recent` gives it to the others.
 //! - A message may be sent again, by its own node or by the next leader. Its [`MessageId`] lets
 //!   each node deliver it at most once, and never after a later one.
 //!
@@ -23,14 +24,24 @@
 
 mod arrivals;
 mod outboxes;
+mod recent;
 mod sequencer;
 mod submission;
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures::FutureExt;
+use tokio::time::sleep;
 
-use self::{arrivals::Arrivals, outboxes::Outboxes, sequencer::Sequencer, submission::Lanes};
+use self::{
+    arrivals::{Arrivals, Delivery},
+    outboxes::Outboxes,
+    sequencer::Sequencer,
+    submission::Lanes,
+};
 use super::{Published, Router};
 use crate::{
     error::{Error, NodeRef, Result},
@@ -45,6 +56,8 @@ pub type Deliver =
 
 /// The `part` of a transaction's last message, so that a publisher can wait for all of them.
 const LAST_PART: u64 = u64::MAX;
+/// How often a publisher checks what it waits for: a leader, its life, or an outbox.
+const POLL: Duration = Duration::from_millis(20);
 
 /// This node's part of Pub/Sub.
 pub struct PubSub {
@@ -69,9 +82,9 @@ impl PubSub {
     pub fn new(host: Arc<PeerHost>, router: Arc<Router>) -> Arc<Self> {
         Arc::new_cyclic(|this: &Weak<Self>| {
             let this = this.clone();
-            host.on_messages(Box::new(move |call| {
+            host.on_messages(Box::new(move |from, call| {
                 let this = this.upgrade().ok_or(Error::Shutdown);
-                async move { this?.answer(call).await }.boxed()
+                async move { this?.answer(from, call).await }.boxed()
             }));
             let (lanes, sequencer, outboxes, arrivals) = Default::default();
             Self { host, router, lanes, sequencer, outboxes, arrivals }
@@ -110,27 +123,53 @@ impl PubSub {
         self.arrivals.wait_for_expected().await;
     }
 
-    async fn answer(&self, call: MessageCall) -> Result<()> {
-        if call.purpose != Purpose::Deliver {
-            return self.sequence(call).await;
+    /// Handles a call of the node with the Raft id `from`. Returns the messages for the reply.
+    async fn answer(self: &Arc<Self>, from: u64, call: MessageCall) -> Result<Vec<Tagged>> {
+        match call.purpose {
+            Purpose::Deliver => self.deliver(call.messages, Delivery::InOrder).await,
+            Purpose::Recall { term } => return Ok(self.recall(term)),
+            Purpose::Order if call.messages.is_empty() => {
+                let last = self.sequence(call).await?;
+                while !self.outboxes.has_sent(from, last) {
+                    sleep(POLL).await;
+                }
+            }
+            Purpose::Order | Purpose::Deferred { .. } => {
+                self.sequence(call).await?;
+                // The messages may wait for the end of a call, which would be another round trip.
+                if self.host.peers().round_trips().are_slow() {
+                    return Ok(self.outboxes.preview(from));
+                }
+            }
         }
+        Ok(Vec::new())
+    }
+
+    async fn deliver(self: &Arc<Self>, messages: Vec<Tagged>, delivery: Delivery) {
         // Other shards probe a node with an empty call, which must not wait for subscribers.
-        if call.messages.is_empty() {
-            return Ok(());
+        if messages.is_empty() {
+            return;
         }
-        let of_log = |(tag, _): &&Tagged| Some(tag.id.source) == self.shard();
-        if let Some(node) = self.host.node()
-            && let Some((last, _)) = call.messages.iter().rev().find(of_log)
-        {
-            let complete = last.id.number.saturating_sub(u64::from(last.id.part != LAST_PART));
-            node.state().committed_messages().relayed(complete);
-        }
-        self.arrivals.deliver(call.messages).await;
-        Ok(())
+        let (this, delivering) = (Arc::clone(self), self.arrivals.begin_delivery().await);
+        // Admitted messages are not admitted again, so their delivery must outlive its caller.
+        let finished = tokio::spawn(async move {
+            let shard = this.shard();
+            let delivered = this.arrivals.deliver(delivering, messages, shard, delivery).await;
+            if let Some(node) = this.host.node()
+                && let Some(last) = delivered.iter().rfind(|id| Some(id.source) == shard)
+            {
+                let complete = last.number.saturating_sub(u64::from(last.part != LAST_PART));
+                node.state().committed_messages().relayed(complete);
+            }
+        });
+        drop(finished.await);
     }
 
     /// Queues messages for all nodes. Waits while the outbox of a voter or a learner is full.
     async fn fan_out(self: &Arc<Self>, messages: &[Tagged]) {
+        if messages.is_empty() {
+            return;
+        }
         // With each node's Raft id, and whether it is a read replica.
         let me = self.host.peers().local_node().raft_id;
         let mut all = vec![(me, Recipient::This, false)];
@@ -156,9 +195,9 @@ impl PubSub {
         let send = |messages, deadline| async move {
             let call = MessageCall { purpose: Purpose::Deliver, messages };
             match (to, this.host.node()) {
-                (Recipient::This, _) => this.answer(call).await,
+                (Recipient::This, _) => this.answer(id, call).await.map(drop),
                 (Recipient::Member(to), Some(node)) => {
-                    node.client(to).publish(call, deadline).await
+                    node.client(to).publish(call, deadline).await.map(drop)
                 }
                 (Recipient::Member(_), None) => Err(Error::Shutdown),
                 (Recipient::OfOtherShard(id), _) => {

@@ -24,7 +24,12 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use crate::{admission::transfer_time, error::Result, raft::Tagged, threshold};
+use crate::{
+    admission::transfer_time,
+    error::Result,
+    raft::{Rank, Tagged},
+    threshold,
+};
 
 /// The most bytes that wait for one member. A larger message waits alone.
 const MAX_WAITING_BYTES: usize = crate::admission::accounts::MEMBER_OUTBOX.fixed();
@@ -34,6 +39,8 @@ threshold! {
 }
 /// The most bytes that are queued in one step, so that all nodes get a burst at the same pace.
 const PORTION_BYTES: usize = 64 * 1024;
+/// With more bytes in an outbox, the bandwidth matters more than a round trip.
+const MAX_PREVIEW_BYTES: usize = 1024 * 1024;
 /// How long a member may take for one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call is late, and its member stalled, after this time plus the time to transfer its bytes.
@@ -95,6 +102,12 @@ struct ByMember {
 #[derive(Debug, Default)]
 struct Outbox {
     messages: VecDeque<Tagged>,
+    /// How many of the messages a [preview](Outboxes::preview) has had.
+    previewed: usize,
+    /// The rank of the first message in the present call.
+    first_in_call: Rank,
+    /// Whether publishers wait for this member.
+    is_awaited: bool,
     /// Whether a task runs `send_all` for this outbox.
     is_sending: bool,
     /// Each waiting publisher holds a clone, so the reference count shows whether any waits.
@@ -154,10 +167,17 @@ impl ByMember {
 }
 
 impl Outbox {
+    /// Whether messages are on their way to a member for which publishers wait.
+    fn is_pending(&self) -> bool {
+        self.is_sending && self.is_awaited && !*self.window.is_stalled.borrow()
+    }
+
     /// Takes the messages for the next call.
     fn take(&mut self) -> Vec<Tagged> {
         let count = fitting(self.messages.iter(), MAX_CALL_BYTES.get());
         let taken: Vec<_> = self.messages.drain(..count).collect();
+        self.first_in_call = taken.first().map(|(tag, _)| tag.rank).unwrap_or_default();
+        self.previewed = self.previewed.saturating_sub(count);
         self.window.free_bytes.add_permits(permits(&taken));
         MAX_CALL_BYTES.note_if(|| !self.messages.is_empty());
         taken
@@ -179,7 +199,32 @@ impl Outboxes {
             return false;
         };
         outbox.messages.extend(portion.iter().cloned());
+        outbox.is_awaited = waits;
         !std::mem::replace(&mut outbox.is_sending, true)
+    }
+
+    /// Whether each member has its messages, or is one for which no publisher waits.
+    pub(super) fn are_drained(&self) -> bool {
+        !self.0.lock().by_member.values().any(Outbox::is_pending)
+    }
+
+    /// As [`Self::are_drained`], for one member and the leader's messages up to a rank.
+    pub(super) fn has_sent(&self, to: u64, last: Rank) -> bool {
+        let outboxes = self.0.lock();
+        outboxes.by_member.get(&to).is_none_or(|one| !one.is_pending() || one.first_in_call > last)
+    }
+
+    /// Copies the waiting messages of a member that no earlier preview has had, if they are few.
+    /// The next call still carries them, so the member may ignore a preview.
+    pub(super) fn preview(&self, to: u64) -> Vec<Tagged> {
+        let mut outboxes = self.0.lock();
+        let Some(outbox) = outboxes.by_member.get_mut(&to) else { return Vec::new() };
+        let waiting_bytes = MAX_WAITING_BYTES - outbox.window.free_bytes.available_permits();
+        if waiting_bytes > MAX_PREVIEW_BYTES {
+            return Vec::new();
+        }
+        let first = std::mem::replace(&mut outbox.previewed, outbox.messages.len());
+        outbox.messages.range(first..).cloned().collect()
     }
 
     /// Sends the messages for a member until none is left.

@@ -18,7 +18,7 @@ use super::{PubSub, of_transaction};
 use crate::{
     admission::transfer_time,
     error::{Error, Result},
-    raft::{Committed, MessageCall, Node, Purpose, Tagged},
+    raft::{Committed, MessageCall, Node, Purpose, Rank, Tagged},
     state::Messages,
 };
 
@@ -30,7 +30,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A call that waits for its place. Dropping it refuses it.
 struct Submission {
     call: MessageCall,
-    relayed: oneshot::Sender<()>,
+    relayed: oneshot::Sender<Rank>,
     /// Whether the present round has the transactions that were committed before it arrived.
     is_due: bool,
 }
@@ -55,15 +55,16 @@ struct Relay {
     receiver: mpsc::UnboundedReceiver<Submission>,
     waiting: Vec<Submission>,
     shard: u64,
-    term: u64,
+    /// The term in which this node has last led, and the index of its last message in it.
+    last: Rank,
 }
 
 impl PubSub {
-    /// Returns once the messages are in the outboxes of all nodes.
+    /// Returns the rank of the leader's last message, once these are in the outboxes of all nodes.
     ///
     /// # Errors
     /// `NotLeader` if this node does not lead, or has no place for these deferred messages.
-    pub(super) async fn sequence(&self, call: MessageCall) -> Result<()> {
+    pub(super) async fn sequence(&self, call: MessageCall) -> Result<Rank> {
         let refused = || Error::NotLeader { leader: None };
         let node = self.host.node().filter(|node| node.led_term().is_some()).ok_or_else(refused)?;
         // A follower may have applied and answered a transaction before this node.
@@ -80,26 +81,34 @@ impl PubSub {
     pub async fn run(self: Arc<Self>, node: Arc<Node>) {
         let receiver = self.sequencer.receiver.lock().take();
         let Some((receiver, shard)) = receiver.zip(self.shard()) else { return };
-        let mut relay = Relay { pubsub: self, receiver, waiting: Vec::new(), shard, term: 0 };
-        loop {
-            if relay.waiting.is_empty() {
-                tokio::select! {
-                    _ = relay.receiver.recv_many(&mut relay.waiting, usize::MAX) => {}
-                    () = node.state().committed_messages().wanted() => {}
-                }
-            }
-            match node.led_term() {
-                Some(term) => relay.round(&node, term).await,
-                None => relay.waiting.clear(),
-            }
-        }
+        let (waiting, last) = Default::default();
+        let relay = Relay { pubsub: Arc::clone(&self), receiver, waiting, shard, last };
+        tokio::join!(relay.run(&node), self.watch_recent(&node));
     }
 }
 
 impl Relay {
+    async fn run(mut self, node: &Node) {
+        loop {
+            if self.waiting.is_empty() {
+                tokio::select! {
+                    _ = self.receiver.recv_many(&mut self.waiting, usize::MAX) => {}
+                    () = node.state().committed_messages().wanted() => {}
+                }
+            }
+            match node.led_term() {
+                Some(term) => self.round(node, term).await,
+                None => self.waiting.clear(),
+            }
+        }
+    }
+
     /// Relays the transactions that are applied by now, and then the submissions that had arrived.
     async fn round(&mut self, node: &Node, term: u64) {
-        self.term = term;
+        if term != self.last.term {
+            self.last = Rank { term, index: 0 };
+            self.pubsub.take_over(node, term).await;
+        }
         self.waiting.iter_mut().for_each(|one| one.is_due = true);
         let committed = node.state().committed_messages();
         let last = committed.last().unwrap_or(0);
@@ -119,7 +128,7 @@ impl Relay {
             publishers.push(one.relayed);
         }
         self.send(messages).await;
-        publishers.into_iter().for_each(|relayed| relayed.send(()).unwrap_or_default());
+        publishers.into_iter().for_each(|relayed| relayed.send(self.last).unwrap_or_default());
     }
 
     /// Relays the deferred messages of a transaction as they arrive.
@@ -144,19 +153,18 @@ impl Relay {
             };
             let Submission { call, relayed, .. } = self.waiting.remove(index);
             self.send(call.messages).await;
-            if relayed.send(()).is_err() || next_bytes == 0 {
+            if relayed.send(self.last).is_err() || next_bytes == 0 {
                 return;
             }
             deadline = Instant::now() + DEFERRED_TIMEOUT + transfer_time(next_bytes as usize);
         }
     }
 
-    async fn send(&self, mut messages: Vec<Tagged>) {
-        if !messages.is_empty() {
-            messages
-                .iter_mut()
-                .for_each(|(tag, _)| (tag.shard, tag.term) = (self.shard, self.term));
-            self.pubsub.fan_out(&messages).await;
+    async fn send(&mut self, mut messages: Vec<Tagged>) {
+        for (tag, _) in &mut messages {
+            self.last.index += 1;
+            (tag.shard, tag.rank) = (self.shard, self.last);
         }
+        self.pubsub.fan_out(&messages).await;
     }
 }

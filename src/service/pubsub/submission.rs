@@ -6,11 +6,12 @@
 //!
 //! # Invariants
 //! - A failed call is repeated, because receivers drop the messages that they already have.
+//! - A call has failed too if its leader is lost before the messages have come back to this node.
 //! - A call waits as long as its leader lives, so a slow node paces publishers.
 //! - Without a leader, publishers wait once for the next one, for [`STALL_TIME`].
 //! - A call that a live leader keeps refusing is given up after the same time.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -19,10 +20,13 @@ use tokio::{
 };
 
 use super::{
-    LAST_PART, PubSub, of_transaction,
+    LAST_PART, POLL, PubSub,
+    arrivals::Delivery,
+    of_transaction,
     outboxes::{STALL_TIME, bytes_of, calls},
 };
 use crate::{
+    error::{Error, NodeRef, Result},
     planted::{self, Bug},
     raft::{MessageCall, MessageId, Node, Purpose, Tag, Tagged},
     service::Published,
@@ -32,8 +36,6 @@ use crate::{
 const OWN_LANES: usize = 64;
 /// The most bytes that a publisher sends to the leader before it is known to have room for them.
 const SMALL_BYTES: usize = 64 * 1024;
-/// How often a publisher looks for a leader, and checks that its leader lives.
-const POLL: Duration = Duration::from_millis(20);
 /// The longest call to a leader that lives.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -152,6 +154,7 @@ impl PubSub {
     async fn submit_plain(self: &Arc<Self>, messages: Vec<Tagged>) {
         for messages in calls(&messages) {
             if self.log_source().is_none() || !self.submit(Purpose::Order, messages).await {
+                self.repeat_recent().await;
                 self.fan_out(messages).await;
             }
             if planted::has(Bug::RelayedTwice) {
@@ -177,6 +180,10 @@ impl PubSub {
             has_place = has_place
                 && self.submit(Purpose::Deferred { revision, next_bytes }, messages).await;
             if !has_place {
+                // A live leader that has refused them is still sending the earlier ones.
+                if self.host.node().is_some_and(|node| node.live_leader().is_none()) {
+                    self.repeat_recent().await;
+                }
                 self.fan_out(messages).await;
             }
         }
@@ -184,28 +191,73 @@ impl PubSub {
     }
 
     /// Returns whether a leader has relayed the messages.
-    async fn submit(&self, purpose: Purpose, messages: &[Tagged]) -> bool {
+    async fn submit(self: &Arc<Self>, purpose: Purpose, messages: &[Tagged]) -> bool {
         let Some(node) = self.host.node() else { return false };
-        let call = || self.submit_once(node, MessageCall { purpose, messages: messages.to_vec() });
-        self.lanes.repeat(call).await
+        self.lanes.repeat(|| self.submit_once(node, purpose, messages)).await
     }
 
-    async fn submit_once(&self, node: &Node, call: MessageCall) -> bool {
-        if node.is_leader() {
-            return self.sequence(call).await.is_ok();
-        }
-        let Some(leader) = node.live_leader() else { return false };
+    async fn submit_once(
+        self: &Arc<Self>,
+        node: &Node,
+        purpose: Purpose,
+        messages: &[Tagged],
+    ) -> bool {
+        let leader = match node.is_leader() {
+            true => None,
+            false if let Some(leader) = node.live_leader() => Some(leader),
+            false => return false,
+        };
+        let leader = leader.as_ref();
+        let relayed = async {
+            let call = MessageCall { purpose, messages: messages.to_vec() };
+            self.call_leader(node, leader, call).await?;
+            // The leader keeps the place of deferred messages only while the next call comes soon.
+            let is_last = !matches!(purpose, Purpose::Deferred { next_bytes: 1.., .. });
+            if let Some((last, _)) = messages.last().filter(|_| is_last)
+                && !self.arrivals.wait_for(last.id).await
+            {
+                // They are late, or they were dropped, or the leader is lost. Only it can tell.
+                let probe = MessageCall { purpose: Purpose::Order, messages: Vec::new() };
+                tokio::select! {
+                    biased;
+                    () = self.arrivals.arrival_of(last.id) => {}
+                    sent = self.call_leader(node, leader, probe) => sent?,
+                }
+            }
+            Ok::<_, Error>(())
+        };
         let is_gone = async {
+            let Some(leader) = leader else { return pending().await };
             while node.live_leader().is_some_and(|live| live.id == leader.id) {
                 sleep(POLL).await;
             }
         };
-        let client = node.client(&leader);
         tokio::select! {
             biased;
-            done = client.publish(call, Instant::now() + CALL_TIMEOUT) => done.is_ok(),
+            relayed = relayed => relayed.is_ok(),
             () = is_gone => false,
         }
+    }
+
+    /// Makes one call to the leader, which is this node if `leader` is `None`.
+    async fn call_leader(
+        self: &Arc<Self>,
+        node: &Node,
+        leader: Option<&NodeRef>,
+        call: MessageCall,
+    ) -> Result<()> {
+        let Some(leader) = leader else { return self.sequence(call).await.map(drop) };
+        // The leader must not overtake the messages that this node has sent by itself.
+        while !self.outboxes.are_drained() {
+            sleep(POLL).await;
+        }
+        let preview = node.client(leader).publish(call, Instant::now() + CALL_TIMEOUT).await?;
+        if !preview.is_empty() {
+            // It has messages of other publishers, so it goes on if this one leaves.
+            let this = Arc::clone(self);
+            tokio::spawn(async move { this.deliver(preview, Delivery::Preview).await });
+        }
+        Ok(())
     }
 }
 

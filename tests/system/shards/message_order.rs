@@ -135,3 +135,52 @@ async fn plain_messages_need_no_leader_and_a_restart_repeats_none() {
         }
     }
 }
+
+/// A leader dies when it has sent the messages of `before` to one node only, whose client then
+/// sends `after`. With `has_successor`, the other nodes can elect a new leader.
+async fn a_leader_dies_in_a_relay(before: &[&str], after: &[&str], has_successor: bool) {
+    let size = if has_successor { 3 } else { 4 };
+    let mut all = Installation::prepare(&[size], &[]);
+    let network = Network::between(&mut all.shards[0], 1);
+    let mut all = all.started().await;
+    let leader = all.shards[0].leader().await;
+    let [ahead, behind, last] = [1, 2, 3].map(|step| (leader + step) % size);
+    let nodes = &mut all.shards[0].nodes;
+    let (mut subscriber, mut client) =
+        (subscribe(&nodes[behind]).await, connect(&nodes[ahead]).await);
+    run(&mut client, "SET count 1\nPUBLISH news 1").await;
+    assert_eq!(next(&mut subscriber).await.0, 1);
+    network.wire(leader, behind).set(Way::Cut);
+    for command in before {
+        run(&mut client, command).await;
+    }
+    nodes[leader].kill();
+    if !has_successor {
+        nodes[last].kill();
+    }
+    for command in after {
+        run(&mut client, command).await;
+    }
+    for number in 0..before.len() + after.len() {
+        assert_eq!(next(&mut subscriber).await.0, 2 + number);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_delivers_the_answered_messages_of_the_old_one() {
+    let mixed = [&format!("{COUNT} 1"), "PUBLISH news 3"];
+    tokio::join!(
+        a_leader_dies_in_a_relay(&mixed, &["PUBLISH news 4"], true),
+        // Without a write, the node that is behind may become the leader.
+        a_leader_dies_in_a_relay(&["PUBLISH news 2", "PUBLISH news 3"], &[], true),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_new_leader_the_other_nodes_deliver_the_answered_messages() {
+    let mixed = [&format!("{COUNT} 1"), "PUBLISH news 3"];
+    tokio::join!(
+        a_leader_dies_in_a_relay(&mixed, &["PUBLISH news 4"], false),
+        a_leader_dies_in_a_relay(&mixed, &[], false),
+    );
+}

@@ -39,7 +39,7 @@ use crate::{
             GROUP, Peers,
             handshake::{Header, HeaderCheck, MemberCapabilities, Refusal, SenderStatus},
             membership_request::Newcomer,
-            messages::MessageCall,
+            messages::{MessageCall, Tagged},
         },
         storage::state_machine::SnapshotDir,
     },
@@ -49,9 +49,10 @@ use crate::{
 /// A refused node keeps calling. So each reason is a warning only once in this time.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
-/// Handles a call with Pub/Sub messages.
-type AnswerMessages =
-    Box<dyn Fn(MessageCall) -> BoxFuture<'static, crate::error::Result<()>> + Send + Sync>;
+/// Handles a call with Pub/Sub messages. Takes the sender's Raft id too.
+type AnswerMessages = Box<
+    dyn Fn(u64, MessageCall) -> BoxFuture<'static, crate::error::Result<Vec<Tagged>>> + Send + Sync,
+>;
 /// Answers an internal message to this node's Redis layer. Takes the sender's Raft id and the
 /// message, a list of words like a Redis command.
 pub type AnswerRedis = Box<dyn Fn(u64, &[Bytes]) -> Option<Vec<Bytes>> + Send + Sync>;
@@ -143,12 +144,16 @@ impl PeerHost {
         let _ = self.messages.set(answer);
     }
 
-    /// Passes a call with Pub/Sub messages to that handler.
+    /// Passes a call with Pub/Sub messages to that handler. Returns the messages of the reply.
     ///
     /// # Errors
     /// If the call is for the leader, and this node cannot order its messages.
-    pub async fn answer_messages(&self, call: MessageCall) -> crate::error::Result<()> {
-        self.messages.get().ok_or(crate::error::Error::Shutdown)?(call).await
+    pub async fn answer_messages(
+        &self,
+        from: u64,
+        call: MessageCall,
+    ) -> crate::error::Result<Vec<Tagged>> {
+        self.messages.get().ok_or(crate::error::Error::Shutdown)?(from, call).await
     }
 
     /// Sets the handler of other members' messages to the Redis layer. Only the first call counts.

@@ -417,10 +417,11 @@ impl peer_server::Peer for PeerService {
         &self,
         request: Request<pb::PublishRequest>,
     ) -> Result<Response<pb::PublishResponse>, Status> {
+        let from = sender(request.get_ref().header.as_ref());
         let request = self.admit(request, |it| &mut it.header)?;
-        let done = self.host.answer_messages(request.into()).await;
-        done.map_err(|error| self.host.refuse_for_now(&error.to_string()))?;
-        Ok(Response::new(pb::PublishResponse {}))
+        let reply = self.host.answer_messages(from, request.into()).await;
+        let reply = reply.map_err(|error| self.host.refuse_for_now(&error.to_string()))?;
+        Ok(Response::new(reply.into()))
     }
 
     async fn redis(

@@ -1,4 +1,4 @@
-//! The round trips of scripts, functions and blocked workers.
+//! The round trips of scripts, functions, blocked workers and publishers.
 
 use std::time::Duration;
 
@@ -41,6 +41,31 @@ async fn scripts_wait_for_no_round_trips_of_others() {
     functions(&cluster, leader).await;
     busy_worker(&cluster, leader).await;
     workers(&cluster, leader).await;
+    publisher(&cluster, leader).await;
+}
+
+/// A follower's client publishes, while the leader always has other messages on their way to it.
+async fn publisher(cluster: &Cluster, leader: usize) {
+    const PUBLISH: &[&str] = &["PUBLISH", "news", "hello"];
+    let (mut other, mut client) =
+        tokio::join!(connect(cluster, leader), connect(cluster, leader + 1));
+    let others = async {
+        let mut spacing = interval(ROUND_TRIP / 8);
+        loop {
+            spacing.tick().await;
+            other.ask(PUBLISH).await.unwrap();
+        }
+    };
+    let mut times = Vec::new();
+    let measure = async {
+        for _ in 0..2 * SAMPLES {
+            times.push(timed(&mut client, PUBLISH).await.1);
+        }
+    };
+    tokio::select! {
+        () = measure => assert_round_trips("PUBLISH at a follower", times, 1.3),
+        () = others => {}
+    }
 }
 
 /// Scripts and plain writes count in one key, and other scripts read it or have their own.
