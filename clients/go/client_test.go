@@ -1,6 +1,6 @@
 package larder_test
 
-// These tests cover what only the Go client has. tests/compat/clients/scenarios.py covers failures.
+// These tests cover what only the Go client has. tests/compat/clients covers failures.
 
 import (
 	"context"
@@ -20,7 +20,7 @@ import (
 
 func connect(t *testing.T, config larder.Config) *larder.Client {
 	if os.Getenv("LARDER_ENDPOINTS") == "" {
-		t.Skip("needs an empty cluster in LARDER_ENDPOINTS; run tests/compat/clients/run go")
+		t.Skip("needs an empty cluster in LARDER_ENDPOINTS; run tests/pytest -k go_module")
 	}
 	config.Timeout = time.Minute
 	client := must(config.Connect())
@@ -251,7 +251,7 @@ func TestADurationWithoutAUnitIsRefused(t *testing.T) {
 func fixture(t *testing.T, name string) string {
 	value := os.Getenv(name)
 	if value == "" {
-		t.Skipf("needs %s; run tests/compat/clients/run go", name)
+		t.Skipf("needs %s; run tests/pytest -k go_module", name)
 	}
 	return value
 }

@@ -1,9 +1,7 @@
 """Waiting on conditions, and the difference between a timeout and any other failure.
 
-tests/run retries a failed test only if its result line is `test PART::NAME ... FAILED (TEST
-TIMEOUT)`. A program with several tests prints that line with `verdict`. A program that is one test
-ends with EXIT_CODE, and its shell script prints the line with `report_failure` of
-tests/tools/results.
+plugin.py retries a test only after a timeout. A test that starts a program of its own, for example
+in another network namespace, learns of a timeout by EXIT_CODE: see `run_test` and `run_program`.
 """
 
 import subprocess
@@ -12,7 +10,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
-from typing import NoReturn
+from typing import Any
 
 # EX_TEMPFAIL of sysexits.h.
 EXIT_CODE = 75
@@ -58,20 +56,17 @@ def is_timeout(error: BaseException | None) -> bool:
     return error.__context__ is None or is_timeout(error.__context__)
 
 
-def verdict(error: BaseException) -> str:
-    """The end of the result line of a test that failed with this error."""
-    return "FAILED (TEST TIMEOUT)" if is_timeout(error) else "FAILED"
-
-
-def exit_with(error: BaseException, message: str) -> NoReturn:
-    """Ends a program that is one test, and has failed with this error."""
-    print(message, file=sys.stderr)
-    sys.exit(EXIT_CODE if is_timeout(error) else 1)
-
-
 def run_test(main: Callable[[], None]) -> None:
-    """Runs a program that is one test."""
+    """Runs the main function of a program that a test has started."""
     try:
         main()
     except Exception as error:
-        exit_with(error, traceback.format_exc())
+        traceback.print_exc()
+        sys.exit(EXIT_CODE if is_timeout(error) else 1)
+
+
+def run_program(command: list, **options: Any) -> None:
+    """Runs a program that uses `run_test`, and fails as it does."""
+    code = subprocess.run(command, check=False, **options).returncode
+    if code != 0:
+        raise (TimedOut if code == EXIT_CODE else AssertionError)(f"{command} ended with {code}")

@@ -1,31 +1,49 @@
-"""Runs the functions `test_*` of this directory's files `test_*.py` against three nodes.
+"""Gives each test the nodes and a client. All tests share three nodes, and use keys of their own.
 
-    run.py [PART_OF_A_NAME]
-
-Each test gets the nodes and a client, and uses keys of its own.
+`larder` is the package as its wheel has it. A test that is a coroutine gets the asyncio client.
 """
 
 import asyncio
-import importlib
 import inspect
 import os
 import signal
-import sys
-import tempfile
-import traceback
+from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+from harness import tools
+from harness.fixtures import SITE, new_nodes
 from harness.nodes import Nodes
-from harness.timeouts import TimedOut, run_test, verdict
+from harness.timeouts import TimedOut
 
 import larder
-
-HERE = Path(__file__).resolve().parent
 
 # Seconds. The host may be very busy.
 TIMEOUT = 60
 # Seconds for one test. A lease that is not freed would block it for an hour.
 LIMIT = 240
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.path.is_relative_to(Path(__file__).parent):
+        item.add_marker(pytest.mark.lane("clients", "python library"))
+
+
+@pytest.fixture(scope="session")
+def nodes(pytestconfig: pytest.Config) -> Iterator[Nodes]:
+    with new_nodes(tools.larder_binary(is_optimized=False)) as nodes:
+        nodes.start_all()
+        # The process of this lane runs no other tests, so the environment can stay this way.
+        for name in [name for name in os.environ if name.startswith("LARDER_")]:
+            del os.environ[name]
+        os.environ["LARDER_ENDPOINTS"] = ",".join(map(nodes.endpoint, range(3)))
+        os.environ["PYTHONPATH"] += f"{os.pathsep}{pytestconfig.stash[SITE]}"
+        yield nodes
+
+
+@pytest.fixture
+def cache() -> None:
+    """`pytest_pyfunc_call` passes the client, because that of asyncio needs the test's loop."""
 
 
 async def with_asyncio(test, nodes: Nodes) -> None:
@@ -37,7 +55,8 @@ def time_out(*_) -> None:
     raise TimedOut(f"the test has run for {LIMIT} s")
 
 
-def passes(name: str, test, nodes: Nodes) -> bool:
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool:
+    test, nodes = pyfuncitem.obj, pyfuncitem.funcargs["nodes"]
     signal.signal(signal.SIGALRM, time_out)
     signal.alarm(LIMIT)
     try:
@@ -46,39 +65,6 @@ def passes(name: str, test, nodes: Nodes) -> bool:
         else:
             with larder.connect(timeout=TIMEOUT) as cache:
                 test(nodes, cache)
-    except Exception as error:
-        print(f"{traceback.format_exc()}test {name} ... {verdict(error)}", flush=True)
-        return False
     finally:
         signal.alarm(0)
-    print(f"test {name} ... ok", flush=True)
     return True
-
-
-def main() -> None:
-    tests = {
-        f"clients::python::{name.removeprefix('test_')}": test
-        for file in sorted(HERE.glob("test_*.py"))
-        for name, test in vars(importlib.import_module(file.stem)).items()
-        if name.startswith("test_") and "".join(sys.argv[1:]) in name
-        # These measure time, so the part `overhead` runs them by name, and alone.
-        if sys.argv[1:] or file.stem != "test_speed"
-    }
-    assert tests, "no test has that name"
-    binary = os.environ["LARDER_BIN"]
-    for name in [name for name in os.environ if name.startswith("LARDER_")]:
-        del os.environ[name]
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-python-") as home,
-        Nodes(binary, Path(home)) as nodes,
-    ):
-        nodes.start_all()
-        os.environ["LARDER_ENDPOINTS"] = ",".join(map(nodes.endpoint, range(3)))
-        results = [passes(name, test, nodes) for name, test in tests.items()]
-    if not all(results):
-        sys.exit(1)
-
-
-# Ends the nodes, too.
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-run_test(main)

@@ -7,10 +7,13 @@ import statistics
 from time import perf_counter
 
 import grpc
+import pytest
 from harness.service import leader
 
 import larder
 from larder.v1 import cache_pb2, cache_pb2_grpc
+
+pytestmark = pytest.mark.idle
 
 MAX_RATIO = 1.15
 TURNS = 400

@@ -1,4 +1,4 @@
-"""The installations of scenarios.py, and their faults."""
+"""The installations of test_scenarios.py, and their faults."""
 
 import hashlib
 import json

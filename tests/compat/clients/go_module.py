@@ -1,7 +1,5 @@
 """Tests the Go module as a user gets it, against three nodes.
 
-    go_module.py [--long]
-
 Installs the module from a git URL and from a clone with the commands of docs/go.md, and compares
 the output of that page's examples. Compiles tests/quick/surface/go against it. Then runs the
 module's own tests, with the race detector. --long also measures the cost of a Get.
@@ -10,14 +8,12 @@ module's own tests, with the race detector. --long also measures the cost of a G
 import os
 import re
 import shutil
-import signal
 import subprocess
-import sys
-import tempfile
 from pathlib import Path
 
+from harness.fixtures import new_nodes
 from harness.nodes import Nodes
-from harness.timeouts import run_test
+from harness.tools import skip_check
 
 ROOT = Path(__file__).resolve().parents[3]
 LIMIT = 600.0  # seconds for a command
@@ -117,7 +113,7 @@ def start_with_tls(node: Nodes) -> dict[str, str]:
     return {"TEST_TLS_ENDPOINT": node.endpoint(0), "TEST_TLS_KEYS_DIR": str(keys)}
 
 
-def check_module(env: dict[str, str]) -> None:
+def check_module(env: dict[str, str], is_long: bool) -> None:
     module = ROOT / "clients/go"
     recipes = (module / "recipes_test.go").read_text()
     for arguments in re.findall(r"^//\tlarder (.*)", recipes, re.MULTILINE):
@@ -125,29 +121,20 @@ def check_module(env: dict[str, str]) -> None:
     # The race detector needs a C compiler.
     race = "-race" if run("go env CGO_ENABLED", module, env).strip() == "1" else ""
     if not race:
-        print("SKIPPED: clients: Go's race detector: cgo is not available", file=sys.stderr)
+        skip_check("Go's race detector: cgo is not available")
     # Most tests wait, so more of them run at once than there are CPUs.
     print(run(f"go test -timeout 8m -count 1 -v -short -parallel 8 {race} .", module, env), end="")
-    if sys.argv[1:] == ["--long"]:
+    if is_long:
         print(run("go test -count 1 -v -run TestGetCosts .", module, env), end="")
 
 
-def main() -> None:
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-go-") as home,
-        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
-        Nodes(os.environ["LARDER_BIN"], Path(tempfile.mkdtemp(dir=home))) as secure,
-    ):
+def check(nodes: Nodes, is_long: bool) -> None:
+    with new_nodes(nodes.binary) as secure:
         env = start_with_tls(secure)
         nodes.start_all()
         secure.wait_ready()
         env["LARDER_ENDPOINTS"] = ",".join(map(nodes.endpoint, range(3)))
         env["TEST_PEER_ENDPOINT"] = f"{nodes.address}:{nodes.port(0, 1)}"
-        env["LARDER_BIN"] = str(Path(os.environ["LARDER_BIN"]).resolve())
-        check_page(Path(home), env)
-        check_module(env)
-
-
-# Ends the nodes, too.
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-run_test(main)
+        env["LARDER_BIN"] = nodes.binary
+        check_page(nodes.home, env)
+        check_module(env, is_long)

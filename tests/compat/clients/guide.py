@@ -1,7 +1,7 @@
 """Runs the Python code of docs/stubs.md against one node, with stubs from the guide's command.
 
-Then tests the guide's functions for sessions and locks. tests/compat/proxies/suite.py tests its
-watch.
+Then tests the guide's functions for sessions and locks. tests/compat/proxies tests its watch.
+This is a program, because the guide's stubs take the name of the package `larder`.
 """
 
 import io

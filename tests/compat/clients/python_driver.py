@@ -1,4 +1,4 @@
-"""The driver of the Python library for scenarios.py. driver.py defines the protocol.
+"""The driver of the Python library for test_scenarios.py. driver.py defines the protocol.
 
     python_driver.py blocking|asyncio
 

@@ -1,7 +1,5 @@
 """Tests that a directory's ticket sale resumes its watch after a proxy ends the stream.
 
-    resume.py DIRECTORY
-
 The commands in the directory's README.md must have run once. The last of them starts the sale. The
 test holds the seller's lock until a proxy has ended the watch, so the sale lasts long enough. The
 program itself checks that the watch sees each ticket once.
@@ -12,8 +10,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -25,7 +21,7 @@ import grpc
 
 from compat.proxies.proxies import WATCH_TIMEOUT, running, watch_calls
 from harness.nodes import Nodes
-from harness.timeouts import eventually, run_test
+from harness.timeouts import eventually
 
 RESULT = "sold 5000 tickets; the watch saw each of them once"
 LIMIT = 120.0  # seconds for each step of a program
@@ -143,25 +139,15 @@ def not_after_final_error(directory: Path, nodes: Nodes) -> None:
     assert len(relay.calls) == 1, f"{len(relay.calls)} calls, although the first got COMPACTED"
 
 
-def main() -> None:
-    directory, begun = Path(sys.argv[1]), time.monotonic()
+def run(directory: Path, nodes: Nodes) -> None:
     proxies = [name for name in WATCH_TIMEOUT if shutil.which(name)]
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-clients-") as home,
-        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
-    ):
-        nodes.start_all()
-        for proxy in proxies:
-            after_timeout(directory, nodes, proxy)
-        after_each_ending(directory, nodes)
-        # Last, because the program may end while it has the lock.
-        not_after_final_error(directory, nodes)
+    nodes.start_all()
+    for proxy in proxies:
+        after_timeout(directory, nodes, proxy)
+    after_each_ending(directory, nodes)
+    # Last, because the program may end while it has the lock.
+    not_after_final_error(directory, nodes)
     print(
         f"{directory.name}: the watch resumes after timeouts of {', '.join(proxies)} and after "
-        f"{len(ENDINGS)} status codes, but not after COMPACTED ({time.monotonic() - begun:.0f} s)"
+        f"{len(ENDINGS)} status codes, but not after COMPACTED"
     )
-
-
-# Ends the nodes, the proxy and the program, too.
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-run_test(main)

@@ -1,7 +1,7 @@
 """Tests the retry policy of docs/stubs.md with a directory's counter program, while nodes die.
 
-    retries.py DIRECTORY           runs the second block of commands in the directory's README.md
-    retries.py DIRECTORY --planted passes only if retries of all writes are found to be wrong
+The program's commands are the second block in the directory's README.md. With `planted`, the test
+passes only if retries of all writes are found to be wrong.
 
 The programs load their service configs from examples/retry-*.json, which must equal the guide's.
 
@@ -18,19 +18,17 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
-import tempfile
 import threading
-import time
 from collections import Counter
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.fixtures import shown_at_failure
 from harness.nodes import Nodes
 from harness.resp import Connection
 from harness.service import leader
-from harness.timeouts import TimedOut, converges, eventually, exit_with
+from harness.timeouts import TimedOut, converges, eventually
 
 ROOT = Path(__file__).resolve().parents[3]
 BUILD_LIMIT = 600.0  # seconds for compiling and starting the program
@@ -393,34 +391,18 @@ def plant(directory: Path, home: Path, policy: dict) -> Path:
     return shutil.copytree(directory, home / directory.name, symlinks=True)
 
 
-def main(directory: Path, planted: bool) -> None:
-    begun = time.monotonic()
-    with ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="larder-retries-")))
-        nodes = stack.enter_context(Nodes(os.environ["LARDER_BIN"], home))
-        errors = home / "errors"
-        try:
-            policy = guide_policy(directory)
-            if planted:
-                directory = plant(directory, home, policy)
-            cluster = Cluster(nodes)
-            # The Rust client begins with the first address, and so does gRPC with the planted
-            # policy. There it is a follower's, so that the retry waits for no election.
-            first = leader(nodes) + planted
-            endpoints = [cluster.endpoint((first + step) % 3) for step in range(3)]
-            program = stack.enter_context(Program(directory, endpoints, errors))
-            summary = (check_planted if planted else check)(Faults(cluster, program), policy)
-        except (AssertionError, subprocess.TimeoutExpired) as error:
-            said = errors.read_text() if errors.exists() else ""
-            exit_with(
-                error,
-                f"the nodes said:\n{nodes.logs()}\n{said}\n"
-                f"FAILED: {directory.name}, retries: {error}",
-            )
-    print(f"{directory.name}: {summary} ({time.monotonic() - begun:.0f} s)")
-
-
-if __name__ == "__main__":
-    # Ends the nodes and the program, too.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    main(Path(sys.argv[1]), sys.argv[2:] == ["--planted"])
+def run(directory: Path, nodes: Nodes, planted: bool = False) -> None:
+    home = nodes.home
+    policy = guide_policy(directory)
+    if planted:
+        directory = plant(directory, home, policy)
+    cluster = Cluster(nodes)
+    # The Rust client begins with the first address, and so does gRPC with the planted
+    # policy. There it is a follower's, so that the retry waits for no election.
+    first = leader(nodes) + planted
+    endpoints = [cluster.endpoint((first + step) % 3) for step in range(3)]
+    with (
+        shown_at_failure(home / "errors") as errors,
+        Program(directory, endpoints, errors) as program,
+    ):
+        print((check_planted if planted else check)(Faults(cluster, program), policy))

@@ -1,51 +1,37 @@
 """One list of scenarios for the Rust, Python and Go client libraries, against real nodes.
 
-    scenarios.py [--long] [--only SCENARIO]... NAME=COMMAND...
-
 --long adds the scenarios in LONG_ONLY. This file has the scenarios of failing nodes, and lists
 those of the other files.
 
-Each COMMAND starts a driver: a program that translates lines into calls of one library. driver.py
-defines the lines. All drivers run at the same time against the same cluster, each with its own
-keys. The NAME of a driver is python, asyncio, go or rust.
+A driver is a program that translates lines into calls of one library. driver.py defines the lines.
+All drivers run at the same time against the same cluster, each with its own keys. $DRIVERS selects
+among python, asyncio, go and rust. This runs one scenario for one driver:
 
-To run one scenario for one driver, set $LARDER_BIN, and use a Python with requirements.txt:
-
-    export PYTHONPATH=$PWD/tests && cd tests/compat/clients
-    python scenarios.py --only locks "python=python python_driver.py blocking"
-    python scenarios.py --only locks "asyncio=python python_driver.py asyncio"
-    go build -C go_driver -o /tmp/go-driver && python scenarios.py --only locks go=/tmp/go-driver
-
-For Rust, copy rust_driver, run `cargo add --path CHECKOUT/clients/rust` and `cargo build` in
-the copy, and pass rust=target/debug/rust-driver.
+    DRIVERS=go tests/pytest -k 'test_scenario and locks'
 """
 
-import argparse
 import os
-import signal
+import shlex
+import shutil
 import sys
-import tempfile
 import time
-import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import lru_cache
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "clients/python/src"))
-# gRPC reads these when it is imported. No child of this process uses its connections.
-os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="ERROR")
-
-import cancellation  # noqa: E402
-import deadlines  # noqa: E402
-import grpc  # noqa: E402
-import holders  # noqa: E402
-import loaders  # noqa: E402
-import methods  # noqa: E402
-import near  # noqa: E402
-import outages  # noqa: E402
-import sharing  # noqa: E402
-import streams  # noqa: E402
-from clusters import (  # noqa: E402
+import cancellation
+import deadlines
+import grpc
+import holders
+import loaders
+import methods
+import near
+import outages
+import pytest
+import sharing
+import streams
+from clusters import (
     ROLE_TOKEN,
     Cluster,
     Fixture,
@@ -54,12 +40,19 @@ from clusters import (  # noqa: E402
     TwoShards,
     stopped,
 )
-from driver import Driver  # noqa: E402
-from harness.relay import Relay  # noqa: E402
-from harness.timeouts import EXIT_CODE, eventually, is_timeout, verdict  # noqa: E402
-from observer import HOUR_MS  # noqa: E402
-from proxy import Hooks, Refusal, Rpc  # noqa: E402
-from stage import LIMIT, Stage, await_changes, await_loss  # noqa: E402
+from driver import Driver
+from harness import tools
+from harness.fixtures import directory, new_nodes
+from harness.relay import Relay
+from harness.timeouts import eventually
+from observer import HOUR_MS
+from proxy import Hooks, Refusal, Rpc
+from stage import LIMIT, Stage, await_changes, await_loss
+from workspace import CARGO, COMPILING, copy, publish
+
+pytestmark = COMPILING
+
+RUST_DRIVER = "tests/compat/clients/rust_driver"
 
 
 def await_increments(driver: Driver, _key: str, count: int = 100) -> None:
@@ -399,45 +392,56 @@ LONG_ONLY = [
 ]
 
 
-def run(scenario: Callable, nodes: Fixture, commands: dict[str, str]) -> Exception | None:
-    begun, name = time.monotonic(), scenario.__name__
-    try:
-        with ExitStack() as stack:
-            nodes.wait_ready()
-            scenario(Stage(name, nodes, commands, stack))
-    except Exception as error:
-        print(f"{nodes.logs()}\n{traceback.format_exc()}{name}: {verdict(error)}", flush=True)
-        return error
-    print(f"{name}: {', '.join(commands)} pass ({time.monotonic() - begun:.1f} s)", flush=True)
-    return None
+@pytest.fixture(scope="module")
+def commands() -> Iterator[dict[str, str]]:
+    """Builds the drivers. Yields their commands, by their names."""
+    wanted = os.environ.get("DRIVERS", "python asyncio go rust").split()
+    here = Path(__file__).resolve().parent
+    python = [sys.executable, str(here / "python_driver.py")]
+    found = {"python": [*python, "blocking"], "asyncio": [*python, "asyncio"]}
+    with directory() as work:
+        if "go" in wanted and not shutil.which("go"):
+            tools.skip_check("scenarios for Go: go is not installed")
+        elif "go" in wanted:
+            found["go"] = [f"{work}/go-driver"]
+            build = "go", "build", "-buildvcs=false", "-o", *found["go"]
+            tools.output(*build, cwd=here / "go_driver")
+        if "rust" in wanted:
+            publish()
+            copy(work, RUST_DRIVER)
+            cargo = {"cwd": work / RUST_DRIVER, "env": os.environ | CARGO}
+            client = "--git", CARGO["LARDER_GIT"], "larder-client"
+            tools.output("cargo", "add", "--quiet", *client, **cargo)
+            tools.output("cargo", "build", "--quiet", **cargo)
+            found["rust"] = [f"{CARGO['CARGO_TARGET_DIR']}/debug/rust-driver"]
+        yield {name: shlex.join(command) for name, command in found.items() if name in wanted}
 
 
-def main() -> int:
-    names = [scenario.__name__ for scenarios in SCENARIOS.values() for scenario in scenarios]
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--long", action="store_true")
-    parser.add_argument("--only", action="append", choices=names)
-    parser.add_argument("drivers", nargs="+", metavar="NAME=COMMAND")
-    arguments = parser.parse_args()
-    commands = dict(driver.split("=", 1) for driver in arguments.drivers)
-    skipped = [] if arguments.long else [scenario.__name__ for scenario in LONG_ONLY]
-    wanted = arguments.only or [name for name in names if name not in skipped]
-    results = []
-    for kind, scenarios in SCENARIOS.items():
-        if chosen := [scenario for scenario in scenarios if scenario.__name__ in wanted]:
-            with (
-                tempfile.TemporaryDirectory(prefix="larder-scenarios-") as home,
-                kind(os.environ["LARDER_BIN"], Path(home)) as nodes,
-            ):
-                nodes.begin()
-                results += [run(scenario, nodes, commands) for scenario in chosen]
-    errors = list(filter(None, results))
-    if not errors:
-        return 0
-    return EXIT_CODE if all(map(is_timeout, errors)) else 1
+@pytest.fixture(scope="module")
+def nodes_of(binary: str) -> Iterator[Callable[[type[Fixture]], Fixture]]:
+    """The scenarios of a kind share their nodes, which end when the next kind begins."""
+
+    @lru_cache(maxsize=1)
+    def begin(kind: type[Fixture]) -> Fixture:
+        stack.close()
+        nodes = stack.enter_context(new_nodes(binary, kind))
+        nodes.begin()
+        return nodes
+
+    with ExitStack() as stack:
+        yield begin
 
 
-if __name__ == "__main__":
-    # Ends the nodes and the drivers, too.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    sys.exit(main())
+@pytest.mark.parametrize(
+    ("kind", "scenario"),
+    [
+        pytest.param(kind, scenario, marks=pytest.mark.long if scenario in LONG_ONLY else ())
+        for kind, scenarios in SCENARIOS.items()
+        for scenario in scenarios
+    ],
+)
+def test_scenario(kind: type[Fixture], scenario: Callable, commands: dict, nodes_of) -> None:
+    nodes = nodes_of(kind)
+    nodes.wait_ready()
+    with ExitStack() as stack:
+        scenario(Stage(scenario.__name__, nodes, commands, stack))

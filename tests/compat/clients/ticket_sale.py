@@ -1,28 +1,21 @@
 """Runs the commands in a directory's README.md against three nodes, and kills one meanwhile.
 
-    drive.py DIRECTORY [BYTES]
-
-The program reaches each node through a relay. Once the program has sent that many bytes, the leader
+The program reaches each node through a relay. Once the program has sent `limit` bytes, the leader
 is killed, and the relay that carries those bytes closes for good. So the program always loses both
 the leader and the node at which it is at work. The programs send 150,000 bytes or more, nearly all
 of them in pipelines or batches.
 """
 
 import os
-import random
 import signal
 import subprocess
-import sys
-import tempfile
 import threading
-import time
 from functools import partial
 from pathlib import Path
 
 from harness.nodes import Nodes
 from harness.relay import Relay
 from harness.service import leader
-from harness.timeouts import exit_with
 
 LIMIT = 600.0  # seconds for installing packages, generating code, and the program
 RESULT = "sold 5000 tickets; the watch saw each of them once"
@@ -76,26 +69,3 @@ def run(directory: Path, limit: int, nodes: Nodes, output: Path) -> None:
     assert fuse.victim is not None, "the program did not need another node"
     nodes.start(fuse.victim)
     nodes.wait_ready()
-
-
-def main(directory: Path, limit: int) -> None:
-    begun = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="larder-clients-") as home:
-        output = Path(home) / "output"
-        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
-            try:
-                run(directory, limit, nodes, output)
-            except (AssertionError, subprocess.TimeoutExpired) as error:
-                said = output.read_text() if output.exists() else ""
-                exit_with(
-                    error,
-                    f"the nodes said:\n{nodes.logs()}\n{said}\n"
-                    f"FAILED: {directory.name}, leader killed after {limit} bytes: {error}",
-                )
-    seconds = time.monotonic() - begun
-    print(f"{directory.name}: {RESULT}; leader killed after {limit} bytes ({seconds:.0f} s)")
-
-
-# Ends the nodes and the program, too.
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-main(Path(sys.argv[1]), int(sys.argv[2]) if sys.argv[2:] else random.randrange(1, 140_000))

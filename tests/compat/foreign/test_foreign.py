@@ -5,14 +5,10 @@ one node, and kills the leader once a third is acknowledged and writes are in fl
 Another node must return every acknowledged value byte for byte.
 """
 
-import os
 import random
-import sys
 import threading
 import time
-import traceback
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import grpc
 from google.rpc import error_details_pb2, status_pb2
@@ -29,8 +25,12 @@ from larder.v1 import (
     keyspace_pb2_grpc,
 )
 
+import pytest
+from harness.fixtures import with_generated_stubs
 from harness.nodes import Nodes
-from harness.timeouts import converges, eventually, verdict
+from harness.timeouts import converges, eventually
+
+pytestmark = pytest.mark.lane("foreign", command=with_generated_stubs)
 
 DEADLINE = 5  # seconds for a call
 WRITERS = 16  # writes in flight
@@ -285,43 +285,23 @@ def headers_name_node_and_revision(nodes: Nodes) -> None:
     assert read.version == written.version == written.header.revision <= read.header.revision
 
 
-def main() -> int:
-    home = Path(sys.argv[1])
-    data = packages()
-    tests = {
-        "health_and_reflection": health_and_reflection,
-        "headers_name_node_and_revision": headers_name_node_and_revision,
-        "requests_may_be_compressed": requests_may_be_compressed,
-        "errors_carry_details": errors_carry_details,
-        "time_to_live_keyspace_and_session": time_to_live_keyspace_and_session,
-        "packages_through_a_follower": lambda nodes: load_with_the_leader_killed(
-            nodes, data, False
-        ),
-        "packages_through_the_leader": lambda nodes: load_with_the_leader_killed(nodes, data, True),
-    }
-    failed = 0
-    start = time.monotonic()
-    for name, test in tests.items():
-        folder = home / name
-        folder.mkdir()
-        nodes = Nodes(os.environ["LARDER_BIN"], folder)
-        try:
-            with nodes:
-                nodes.start_all()
-                test(nodes)
-            print(f"test foreign::{name} ... ok", flush=True)
-        except Exception as error:
-            failed += 1
-            print(f"test foreign::{name} ... {verdict(error)}")
-            print(f"{traceback.format_exc()}\n{nodes.logs()}", flush=True)
-    word = "FAILED" if failed else "ok"
-    seconds = time.monotonic() - start
-    print(
-        f"\ntest result: {word}. {len(tests) - failed} passed; {failed} failed; 0 ignored; "
-        f"finished in {seconds:.2f}s"
-    )
-    return 1 if failed else 0
+@pytest.mark.parametrize(
+    "check",
+    [
+        health_and_reflection,
+        headers_name_node_and_revision,
+        requests_may_be_compressed,
+        errors_carry_details,
+        time_to_live_keyspace_and_session,
+    ],
+)
+def test_foreign(check, started_nodes: Nodes) -> None:
+    check(started_nodes)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def test_packages_through_a_follower(started_nodes: Nodes) -> None:
+    load_with_the_leader_killed(started_nodes, packages(), False)
+
+
+def test_packages_through_the_leader(started_nodes: Nodes) -> None:
+    load_with_the_leader_killed(started_nodes, packages(), True)

@@ -1,32 +1,32 @@
 """Calls three nodes through real proxies that have the settings of docs/stubs.md.
 
-    suite.py [--long] [PROXY | PROXY::CASE]...
-
-All cases run side by side, each on a channel of its own.
+All cases run side by side, each on a channel of its own. Envoy, and the streams that last more than
+a minute, run only with --long.
 """
 
 import os
 import queue
 import re
-import signal
+import shutil
 import subprocess
-import sys
-import tempfile
 import textwrap
 import time
-import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
 import grpc
 from larder.v1 import cache_pb2 as pb
 from larder.v1.cache_pb2_grpc import CacheStub
+import pytest
+from harness import tools
+from harness.fixtures import new_nodes, shown_at_failure, with_generated_stubs
 from harness.nodes import Nodes
-from harness.timeouts import eventually, verdict
+from harness.timeouts import eventually
 from proxies import FILES, HERE, WATCH_TIMEOUT, configuration, running
+
+pytestmark = pytest.mark.lane("proxies", command=with_generated_stubs)
 
 DOCS = HERE.parents[2] / "docs"
 MIB = 1024 * 1024
@@ -202,61 +202,62 @@ def checks(proxy: str, long: bool) -> dict[str, Check]:
     return found | LONG | (POOLED if proxy != "traefik" else {}) if long else found
 
 
-def select(arguments: list[str]) -> dict[tuple[str, str], Check]:
-    selected = {}
-    for argument in arguments:
-        proxy, _, only = argument.partition("::")
-        if proxy in FILES:
-            known = checks(proxy, long=bool(only) or "--long" in arguments)
-            if only and only not in known:
-                sys.exit(f"unknown case `{only}`; {proxy} has {', '.join(known)}")
-            selected |= {(proxy, name): known[name] for name in known if only in ("", name)}
-    return selected
+def install(proxy: str) -> None:
+    if proxy == "traefik":
+        tools.conda_program(proxy, ">=3")
+    elif proxy != "envoy":
+        tools.system_program(proxy)
+    elif not shutil.which(proxy):
+        tools.add_to_path(tools.python_with("tests/compat/proxies/envoy-requirements.txt").parent)
 
 
-def passes(proxy: str, name: str, check: Check, nodes: Nodes, endpoint: str) -> bool:
-    begun, result, details = time.monotonic(), "ok", ""
-    try:
-        with connect(endpoint) as cache:
-            check(Case(proxy, nodes, endpoint, cache, f"{proxy}/{name}".encode()))
-    except Exception as error:
-        result, details = verdict(error), traceback.format_exc()
-    seconds = time.monotonic() - begun
-    line = f"test proxies::{proxy}::{name} ... {result} [{seconds:.0f} s in all]\n"
-    print(details + line, end="", flush=True)
-    return result == "ok"
+def run(proxy: str, name: str, nodes: Nodes, endpoint: str) -> None:
+    with connect(endpoint) as cache:
+        case = Case(proxy, nodes, endpoint, cache, f"{proxy}/{name}".encode())
+        checks(proxy, long=True)[name](case)
 
 
-def main() -> None:
-    selected = select(sys.argv[1:])
+@pytest.fixture(scope="module")
+def begun(request: pytest.FixtureRequest, binary: str) -> Iterator[tuple[Nodes, dict]]:
+    """Begins the selected cases of all proxies that can be installed."""
+    own = (item.callspec.params for item in request.session.items if item.path == request.path)
+    selected = [(case["proxy"], case["name"]) for case in own]
     with ExitStack() as stack:
         background = stack.enter_context(ThreadPoolExecutor(len(selected)))
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="larder-proxies-")))
-        nodes = stack.enter_context(Nodes(os.environ["LARDER_BIN"], home))
+        nodes = stack.enter_context(new_nodes(binary))
         nodes.start_all()
         with connect(nodes.endpoint(0)) as cache:
             for key in SCANNED if any(name in LONG for _, name in selected) else FEW:
                 cache.Set(pb.SetRequest(key=key, value=bytes(1_000_000)), timeout=DEADLINE)
         endpoints = {}
         for proxy in {proxy for proxy, _ in selected}:
+            try:
+                install(proxy)
+            except pytest.skip.Exception:
+                continue
             endpoints[proxy] = stack.enter_context(running(proxy, nodes))
             # Traefik listens before it has loaded its routes.
             with connect(endpoints[proxy]) as cache:
                 eventually(proxy, lambda: cache.Get(pb.GetRequest(key=b"any"), timeout=5))
-        results = [
-            background.submit(passes, proxy, name, check, nodes, endpoints[proxy])
-            for (proxy, name), check in selected.items()
-        ]
-        failed = sum(not result.result() for result in results)
-        if failed:
-            for log in home.glob("*/proxy.log"):
-                print(f"--- {log.parent.name}\n{log.read_text(errors='replace')[-2000:]}")
-            print(nodes.logs())
-    summary = f"{len(results) - failed} passed; {failed} failed; 0 ignored"
-    print(f"test result: {'FAILED' if failed else 'ok'}. {summary}")
-    sys.exit(1 if failed else 0)
+        cases = {
+            (proxy, name): background.submit(run, proxy, name, nodes, endpoints[proxy])
+            for proxy, name in selected
+            if proxy in endpoints
+        }
+        yield nodes, cases
 
 
-# Ends the nodes and the proxies, too.
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-main()
+def parameters() -> Iterator:
+    for proxy in FILES:
+        short = checks(proxy, long=False) if proxy != "envoy" else {}
+        for name in checks(proxy, long=True):
+            yield pytest.param(proxy, name, marks=() if name in short else pytest.mark.long)
+
+
+@pytest.mark.parametrize(("proxy", "name"), list(parameters()))
+def test_proxy(proxy: str, name: str, begun: tuple[Nodes, dict]) -> None:
+    nodes, cases = begun
+    if (proxy, name) not in cases:
+        pytest.skip(f"{proxy} could not be installed; tests/run --install installs system packages")
+    with shown_at_failure(next(nodes.home.glob(f"{proxy}-*/proxy.log")), 2000):
+        cases[proxy, name].result()

@@ -6,19 +6,20 @@ after the leader was killed. Between the two, job_workers.py runs the job queue 
 
 import os
 import re
-import signal
 import subprocess
 import sys
-import tempfile
-import traceback
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+from harness.fixtures import new_nodes
 from harness.nodes import Nodes
 from harness.service import leader
-from harness.timeouts import EXIT_CODE, TimedOut, run_test, verdict
+from harness.timeouts import EXIT_CODE, TimedOut
+
+pytestmark = pytest.mark.lane("clients", "recipes")
 
 ROOT = Path(__file__).resolve().parents[3]
 LIMIT = 120.0  # seconds for one command
@@ -37,6 +38,7 @@ class Recipe:
 
 def execute(command: list[str], endpoints: list[str]) -> str:
     env = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
+    env["PYTHONPATH"] += f"{os.pathsep}{ROOT}/clients/python/src"
     env["LARDER_ENDPOINTS"] = ",".join(endpoints)
     done = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, timeout=LIMIT)
     if done.returncode == EXIT_CODE:
@@ -45,58 +47,61 @@ def execute(command: list[str], endpoints: list[str]) -> str:
     return done.stdout
 
 
-def passes(name: str, test: Callable[[], object]) -> bool:
-    try:
-        test()
-    except (AssertionError, subprocess.TimeoutExpired) as error:
-        result = f"test clients::recipes::{name} ... {verdict(error)}"
-        sys.stdout.write(f"{traceback.format_exc()}{result}\n")
-        return False
-    sys.stdout.write(f"test clients::recipes::{name} ... ok\n")
-    return True
+RECIPES = [Recipe(*found) for found in SECTION.findall((ROOT / "docs/recipes.md").read_text())]
+each_recipe = pytest.mark.parametrize("recipe", RECIPES, ids=lambda recipe: Path(recipe.path).stem)
 
 
-def matches_page(recipe: Recipe, case: str, endpoints: list[str]) -> bool:
-    def test() -> None:
-        assert recipe.source == (ROOT / recipe.path).read_text(), "the page has another program"
-        output = execute([sys.executable, recipe.path], endpoints)
-        assert output == recipe.output, f"the page has another output than:\n{output}"
-
-    return passes(f"{Path(recipe.path).stem}::{case}", test)
+def endpoints_of(nodes: Nodes) -> list[str]:
+    return [nodes.endpoint(ordinal) for ordinal in range(3)]
 
 
-def run_job_workers(nodes: Nodes, endpoints: list[str]) -> None:
-    execute([nodes.binary, "keyspace", "flush", "jobs"], endpoints)
-    sys.stdout.write(execute([sys.executable, "tests/compat/recipes/job_workers.py"], endpoints))
+def run_all(endpoints: list[str]) -> dict[str, Future[str]]:
+    """The output of each program, by its path. The programs mostly wait, so they run together."""
+    with ThreadPoolExecutor(len(RECIPES)) as threads:
+        paths = [recipe.path for recipe in RECIPES]
+        return {path: threads.submit(execute, [sys.executable, path], endpoints) for path in paths}
 
 
-def main() -> None:
-    recipes = [Recipe(*found) for found in SECTION.findall((ROOT / "docs/recipes.md").read_text())]
-    programs = set((ROOT / "examples/recipes").glob("*.py"))
-    assert {ROOT / recipe.path for recipe in recipes} == programs, "the page lacks a program"
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-recipes-") as home,
-        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
-        ThreadPoolExecutor(len(recipes)) as threads,
-    ):
+@pytest.fixture(scope="module")
+def nodes(binary: str) -> Iterator[Nodes]:
+    with new_nodes(binary) as nodes:
         nodes.start_all()
-        endpoints = [nodes.endpoint(ordinal) for ordinal in range(3)]
-        for recipe in recipes:
-            execute([nodes.binary, *recipe.create.split()], endpoints)
-        results = list(threads.map(lambda one: matches_page(one, "healthy", endpoints), recipes))
-        results.append(passes("job_queue::workers", lambda: run_job_workers(nodes, endpoints)))
-
-        for recipe in recipes:
-            keyspace = recipe.create.split()[2]
-            execute([nodes.binary, "keyspace", "flush", keyspace], endpoints)
-        victim = leader(nodes)
-        nodes.kill(victim)
-        endpoints.insert(0, endpoints.pop(victim))
-        results += threads.map(lambda one: matches_page(one, "failover", endpoints), recipes)
-    if not all(results):
-        sys.exit(1)
+        for recipe in RECIPES:
+            execute([binary, *recipe.create.split()], endpoints_of(nodes))
+        yield nodes
 
 
-# Ends the nodes, too.
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-run_test(main)
+@pytest.fixture(scope="module")
+def healthy(nodes: Nodes) -> dict[str, Future[str]]:
+    return run_all(endpoints_of(nodes))
+
+
+@pytest.fixture(scope="module")
+def after_failover(nodes: Nodes) -> dict[str, Future[str]]:
+    endpoints = endpoints_of(nodes)
+    for recipe in RECIPES:
+        execute([nodes.binary, "keyspace", "flush", recipe.create.split()[2]], endpoints)
+    victim = leader(nodes)
+    nodes.kill(victim)
+    endpoints.insert(0, endpoints.pop(victim))
+    return run_all(endpoints)
+
+
+def test_the_page_has_each_program() -> None:
+    programs = {path: path.read_text() for path in (ROOT / "examples/recipes").glob("*.py")}
+    assert {ROOT / recipe.path: recipe.source for recipe in RECIPES} == programs
+
+
+@each_recipe
+def test_healthy(recipe: Recipe, healthy: dict[str, Future[str]]) -> None:
+    assert healthy[recipe.path].result() == recipe.output
+
+
+def test_job_workers(nodes: Nodes) -> None:
+    execute([nodes.binary, "keyspace", "flush", "jobs"], endpoints_of(nodes))
+    print(execute([sys.executable, "tests/compat/recipes/job_workers.py"], endpoints_of(nodes)))
+
+
+@each_recipe
+def test_failover(recipe: Recipe, after_failover: dict[str, Future[str]]) -> None:
+    assert after_failover[recipe.path].result() == recipe.output

@@ -1,18 +1,19 @@
 """Tiny writes that copy, return or evict much, on three nodes."""
 
-import os
 import random
 import re
 import shutil
-import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from pathlib import Path
 
+import pytest
 from harness.nodes import Nodes
 from harness.service import leader
-from harness.timeouts import converges, eventually, run_test
-from large_values import LIMIT, MIB, VALUE, connect, larder, refusal
+from harness.timeouts import converges, eventually
+from test_large_values import LIMIT, MIB, VALUE, connect, larder, refusal
+
+pytestmark = [pytest.mark.lane("redis", "others"), pytest.mark.idle, pytest.mark.optimized]
 
 SET_BITS = """
 local before = 0
@@ -172,16 +173,8 @@ STEPS = [
 ]
 
 
-def main() -> None:
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-costly-writes-") as home,
-        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
-    ):
-        restart_with(nodes, 512)
-        for step in STEPS:
-            step(nodes)
-            connect(nodes, 0).flushall()
-
-
-if __name__ == "__main__":
-    run_test(main)
+def test_costly_writes(nodes: Nodes) -> None:
+    restart_with(nodes, 512)
+    for step in STEPS:
+        step(nodes)
+        connect(nodes, 0).flushall()

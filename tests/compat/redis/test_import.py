@@ -5,8 +5,6 @@ import os
 import random
 import signal
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
@@ -14,10 +12,14 @@ from pathlib import Path
 import redis
 from redis.crc import key_slot
 
+import pytest
+from harness.fixtures import new_nodes
 from harness.nodes import Nodes
 from harness.shards import Shards
-from harness.timeouts import converges, eventually, run_test
+from harness.timeouts import converges, eventually
 from real_cluster import SLOTS, TLS_OFFSET, RealCluster
+
+pytestmark = pytest.mark.lane("redis", "queues")
 
 KEYS = int(os.environ.get("REDIS_IMPORT_KEYS", "30000"))
 CLUSTER_KEYS = KEYS // 10
@@ -488,41 +490,28 @@ def same_as_cluster(primaries: list[redis.Redis], nodes: Nodes) -> int:
     return len(theirs)
 
 
-def cluster(home: Path) -> None:
+def test_import_from_a_cluster(binary: str) -> None:
     """A Redis Cluster of three primaries goes into a keyspace that is spread over two shards."""
-    (folder := home / "cluster").mkdir()
-    with Shards(os.environ["LARDER_BIN"], folder, [1, 1]) as nodes:
+    with new_nodes(binary, Shards, sizes=[1, 1]) as nodes:
+        folder = nodes.home
         tls = certified(nodes.address, folder)
         with RealCluster(nodes.address, folder, 3, spare=1, password=PASSWORD, tls=tls) as source:
-            try:
-                nodes.start_all()
-                source.form()
-                nodes.larder("keyspace", "spread", "default")
-                cluster_import(nodes, source, tls[0])
-                cluster_bench(nodes, source)
-                cluster_refused(nodes, source)
-                cluster_follow(nodes, source)
-            except BaseException:
-                print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-                raise
+            nodes.start_all()
+            source.form()
+            nodes.larder("keyspace", "spread", "default")
+            cluster_import(nodes, source, tls[0])
+            cluster_bench(nodes, source)
+            cluster_refused(nodes, source)
+            cluster_follow(nodes, source)
     print("imported a Redis Cluster into a spread keyspace")
 
 
-def main() -> None:
-    with tempfile.TemporaryDirectory(prefix="larder-import-") as home:
-        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
-            nodes.start_all()
-            source = Source(nodes.address, Path(home))
-            try:
-                for step in (policies, look_first, large, follow, compare, way_back, stopped, refused):
-                    step(source, nodes)
-                encrypted(source, nodes, Path(home))
-            except BaseException:
-                print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-                raise
-            finally:
-                source.stop()
-        cluster(Path(home))
-
-
-run_test(main)
+def test_import(started_nodes: Nodes) -> None:
+    nodes = started_nodes
+    source = Source(nodes.address, nodes.home)
+    try:
+        for step in (policies, look_first, large, follow, compare, way_back, stopped, refused):
+            step(source, nodes)
+        encrypted(source, nodes, nodes.home)
+    finally:
+        source.stop()

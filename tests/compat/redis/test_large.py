@@ -1,22 +1,13 @@
 """Scripts that need much of their deadline, so that a busy machine is too slow for them."""
 
-import os
-import tempfile
-from pathlib import Path
 
+import pytest
 from harness.nodes import Nodes
-from harness.timeouts import run_test
 
 import changes
 
-
-def main() -> None:
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-redis-") as home,
-        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
-    ):
-        nodes.start_all()
-        changes.large(nodes)
+pytestmark = [pytest.mark.lane("redis", "computing"), pytest.mark.idle, pytest.mark.optimized]
 
 
-run_test(main)
+def test_large_scripts(started_nodes: Nodes) -> None:
+    changes.large(started_nodes)

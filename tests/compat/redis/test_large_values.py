@@ -1,12 +1,9 @@
 """Values of 8 MiB and large transactions, on three nodes with the chart's 512Mi."""
 
-import os
 import random
 import re
 import socket
 import subprocess
-import sys
-import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -15,9 +12,12 @@ from pathlib import Path
 
 from redis import Redis, ResponseError
 
+import pytest
 from harness.nodes import Nodes
 from harness.service import leader
-from harness.timeouts import converges, run_test
+from harness.timeouts import converges
+
+pytestmark = [pytest.mark.lane("redis", "others"), pytest.mark.idle, pytest.mark.optimized]
 
 MIB = 1 << 20
 LIMIT = 8 * MIB
@@ -193,24 +193,14 @@ def full_nodes(nodes: Nodes) -> None:
     assert has_all(connect(nodes, follower))
 
 
-def main() -> None:
-    with tempfile.TemporaryDirectory(prefix="larder-large-values-") as home:
-        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
-            nodes.extra = {ordinal: {"MEMORY_LIMIT": "512Mi"} for ordinal in range(3)}
-            try:
-                nodes.start_all()
-                at_leader, at_follower = (connect(nodes, (leader(nodes) + n) % 3) for n in (0, 1))
-                commands(at_leader, at_follower)
-                commands(at_follower, at_leader)
-                beyond_the_limit(at_follower)
-                transactions(at_follower)
-                beside_large_values(at_follower, at_leader)
-                out_and_back(nodes, at_follower)
-                full_nodes(nodes)
-            except BaseException:
-                print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-                raise
-
-
-if __name__ == "__main__":
-    run_test(main)
+def test_large_values(nodes: Nodes) -> None:
+    nodes.extra = {ordinal: {"MEMORY_LIMIT": "512Mi"} for ordinal in range(3)}
+    nodes.start_all()
+    at_leader, at_follower = (connect(nodes, (leader(nodes) + n) % 3) for n in (0, 1))
+    commands(at_leader, at_follower)
+    commands(at_follower, at_leader)
+    beyond_the_limit(at_follower)
+    transactions(at_follower)
+    beside_large_values(at_follower, at_leader)
+    out_and_back(nodes, at_follower)
+    full_nodes(nodes)

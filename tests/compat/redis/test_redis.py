@@ -2,8 +2,6 @@
 
 import os
 import subprocess
-import sys
-import tempfile
 from pathlib import Path
 
 import redis
@@ -21,9 +19,13 @@ import hostile
 import loading
 import lossy
 import shared_memory
+import pytest
+from harness import tools
 from harness.nodes import Nodes
 from harness.resp import Connection
-from harness.timeouts import eventually, run_test
+from harness.timeouts import eventually
+
+pytestmark = [pytest.mark.lane("redis", "computing"), pytest.mark.optimized]
 
 SEQUENCES = int(os.environ.get("REDIS_SEQUENCES", "250"))
 FIRST_SEED = int(os.environ.get("REDIS_SEED", "0"))
@@ -66,32 +68,23 @@ def hashes(nodes: Nodes) -> None:
     assert client.hincrby("session", "visits", 1) == 8 and client.type("session") == b"hash"
 
 
-def main() -> None:
-    with tempfile.TemporaryDirectory(prefix="larder-redis-") as home:
-        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
-            try:
-                nodes.start_all()
-                beside_redis(nodes, Path(home))
-                if newer := os.environ.get("NEWER_REDIS"):
-                    expiring_fields.run(nodes, Path(home), newer, SEQUENCES // 4, FIRST_SEED)
-                hostile.run(nodes.address, nodes.port(0, 3), nodes.processes[0].pid)
-                channels.run(nodes)
-                hashes(nodes)
-                databases.run(nodes)
-                caching.run(nodes)
-                lossy.run(nodes)
-                changes.run(nodes)
-                cluster.run(nodes)
-                failover.run(nodes)
-                cluster.run(nodes)
-            except BaseException:
-                # The reason comes last, because a long output loses its beginning.
-                print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-                raise
-    with tempfile.TemporaryDirectory(prefix="larder-redis-") as home:
-        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
-            loading.run(nodes)
-            shared_memory.run(nodes)
+def test_redis_suite(started_nodes: Nodes) -> None:
+    nodes = started_nodes
+    beside_redis(nodes, nodes.home)
+    if newer := tools.optional(tools.newer_redis):
+        expiring_fields.run(nodes, nodes.home, newer, SEQUENCES // 4, FIRST_SEED)
+    hostile.run(nodes.address, nodes.port(0, 3), nodes.processes[0].pid)
+    channels.run(nodes)
+    hashes(nodes)
+    databases.run(nodes)
+    caching.run(nodes)
+    lossy.run(nodes)
+    changes.run(nodes)
+    cluster.run(nodes)
+    failover.run(nodes)
+    cluster.run(nodes)
 
 
-run_test(main)
+def test_loading_and_shared_memory(nodes: Nodes) -> None:
+    loading.run(nodes)
+    shared_memory.run(nodes)

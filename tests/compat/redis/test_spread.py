@@ -2,8 +2,6 @@
 
 import os
 import subprocess
-import sys
-import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -11,14 +9,20 @@ import redis
 import spread_compare
 from real_cluster import SLOTS, RealCluster
 from redis.crc import key_slot
+import pytest
+from harness import tools
+from harness.fixtures import new_nodes
 from harness.resp import Connection
 from harness.shards import LIMIT, RANGES, Shards
-from harness.timeouts import converges, eventually, run_test
+from harness.timeouts import converges, eventually
+
+pytestmark = pytest.mark.lane("redis", "others")
 
 HERE = Path(__file__).resolve().parent
 SEQUENCES = int(os.environ.get("REDIS_SPREAD_SEQUENCES", "40"))
 FIRST_SEED = int(os.environ.get("REDIS_SEED", "0"))
 PROGRAMS = HERE / "libraries" / "python"
+REQUIREMENTS = "tests/compat/redis/libraries/python/requirements.txt"
 # A key of each shard.
 KEYS = ["b", "foo", "c"]
 
@@ -40,7 +44,7 @@ def benchmark(nodes: Shards, *more: str) -> list:
 def rebalance_and_failover(nodes: Shards, home: Path, stack: ExitStack) -> None:
     """redis-py and redis-benchmark follow the slots while they move, and after a leader's death."""
     said = home / "redis-py"
-    command = [sys.executable, PROGRAMS / "redis_cluster.py"]
+    command = [tools.python_with(REQUIREMENTS), PROGRAMS / "redis_cluster.py"]
     program = start(stack, command, said, REDIS_NODES=nodes.cluster_nodes())
     eventually("redis-py", lambda: "ready\n" in said.read_text() or program.poll(), LIMIT)
     command = [nodes.binary, "--endpoints", nodes.endpoint(0), "keyspace", "spread", "default"]
@@ -225,31 +229,23 @@ def django(nodes: Shards) -> None:
     assert nodes.ask(0, "SET", "leader-killed", "yes", kind=3) == b"+OK\r\n"
     env = os.environ | {"REDIS_URL": f"redis://{nodes.address}:{nodes.port(0, 3)}"}
     backend = "django.core.cache.backends.redis.RedisCache"
-    command = [sys.executable, PROGRAMS / "django_cache.py", backend]
+    command = [tools.python_with(REQUIREMENTS), PROGRAMS / "django_cache.py", backend]
     done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=LIMIT)
     assert done.returncode == 0 and "all methods" in done.stdout, done.stderr
     print("Django on a spread keyspace: all methods of the cache")
 
 
-def main() -> None:
+def test_spread(binary: str) -> None:
     with ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="larder-spread-")))
-        nodes = stack.enter_context(Shards(os.environ["LARDER_BIN"], home, [1, 1, 3]))
+        nodes = stack.enter_context(new_nodes(binary, Shards, sizes=[1, 1, 3]))
+        home = nodes.home
         cluster = stack.enter_context(RealCluster(nodes.address, home, 1))
-        try:
-            nodes.start_all()
-            rebalance_and_failover(nodes, home, stack)
-            topology(nodes)
-            detours_are_noticed(nodes)
-            redirects(nodes)
-            commands_for_all_nodes(nodes)
-            notifications(nodes)
-            beside_redis(nodes, home, stack, cluster)
-            django(nodes)
-        except BaseException:
-            # The reason comes last, because a long output loses its beginning.
-            print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-            raise
-
-
-run_test(main)
+        nodes.start_all()
+        rebalance_and_failover(nodes, home, stack)
+        topology(nodes)
+        detours_are_noticed(nodes)
+        redirects(nodes)
+        commands_for_all_nodes(nodes)
+        notifications(nodes)
+        beside_redis(nodes, home, stack, cluster)
+        django(nodes)

@@ -1,18 +1,21 @@
 """The random comparison with Redis, on nodes whose thresholds are shrunk. No reply may change.
 
-$LARDER_BIN must have debug assertions. $REDIS_THRESHOLD_SEEDS lists the seeds of the thresholds.
+$UNOPTIMIZED_BIN names a binary with debug assertions. Without it, the binary is built.
+$REDIS_THRESHOLD_SEEDS lists the seeds of the thresholds.
 """
 
 import os
 import subprocess
-import sys
-import tempfile
-from pathlib import Path
 
 import compare
+import pytest
+from harness import tools
+from harness.fixtures import new_nodes
 from harness.nodes import Nodes
 from harness.resp import Connection
-from harness.timeouts import eventually, run_test
+from harness.timeouts import eventually
+
+pytestmark = pytest.mark.lane("redis", "computing")
 
 SEEDS = [int(seed) for seed in os.environ.get("REDIS_THRESHOLD_SEEDS", "0 1").split()]
 SEQUENCES = int(os.environ.get("REDIS_THRESHOLD_SEQUENCES", "8"))
@@ -37,25 +40,18 @@ def beside_redis(nodes: Nodes, seed: int) -> None:
         server.wait()
 
 
-def main() -> None:
+def test_thresholds() -> None:
+    binary = os.environ.get("UNOPTIMIZED_BIN") or tools.output("tests/tools/node-binary")
     for seed in SEEDS:
         print(f"threshold seed {seed}", flush=True)
         os.environ["LARDER_THRESHOLD_SEED"] = str(seed)
-        with tempfile.TemporaryDirectory(prefix="larder-thresholds-") as home:
-            with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
-                nodes.peers = ",".join(nodes.peers.split(",")[:NODES])
-                nodes.extra = dict.fromkeys(range(NODES), SETTINGS)
-                try:
-                    for ordinal in range(NODES):
-                        nodes.start(ordinal)
-                    nodes.wait_ready()
-                    beside_redis(nodes, seed)
-                    for log in nodes.home.glob("node-*.log"):
-                        _, panic, text = log.read_text(errors="replace").partition("panicked")
-                        assert not panic, f"{log.name}: {panic}{text[:500]}"
-                except BaseException:
-                    print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-                    raise
-
-
-run_test(main)
+        with new_nodes(binary) as nodes:
+            nodes.peers = ",".join(nodes.peers.split(",")[:NODES])
+            nodes.extra = dict.fromkeys(range(NODES), SETTINGS)
+            for ordinal in range(NODES):
+                nodes.start(ordinal)
+            nodes.wait_ready()
+            beside_redis(nodes, seed)
+            for log in nodes.home.glob("node-*.log"):
+                _, panic, text = log.read_text(errors="replace").partition("panicked")
+                assert not panic, f"{log.name}: {panic}{text[:500]}"

@@ -1,26 +1,21 @@
-"""Transactions and scripts while keys expire, a library changes, or nodes are unreachable.
-
-    transactions.py [NAME...]
-
-Without names, all tests run.
-"""
+"""Transactions and scripts while keys expire, a library changes, or nodes are unreachable."""
 
 import os
 import signal
-import sys
-import tempfile
 import time
-import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 from redis import Redis
 
+import pytest
+from harness.fixtures import new_nodes
 from harness.nodes import Nodes
 from harness.resp import Connection
 from harness.shards import Shards
-from harness.timeouts import eventually, exit_with, is_timeout, run_test
+from harness.timeouts import eventually
+
+pytestmark = pytest.mark.lane("redis", "others")
 
 OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
 NO_TTL = -1
@@ -219,40 +214,22 @@ ON_ONE_SHARD = [
     blocked_client_with_very_many_keys,
     function_without_a_quorum,
 ]
-ON_TWO_SHARDS = [function_without_shard_0]
 
 
-def failures_of(tests: list[Callable], nodes: Nodes) -> list[Exception]:
-    failures = []
-    nodes.start_all()
-    for test in tests:
-        begun = time.monotonic()
-        try:
-            test(nodes)
-            print(f"{test.__name__}: ok ({time.monotonic() - begun:.1f} s)")
-        except Exception as error:
-            error.add_note(f"FAILED: {test.__name__}")
-            failures.append(error)
-    if failures:
-        print(f"the nodes said:\n{nodes.logs()}", file=sys.stderr)
-    return failures
+class TestOneShard:
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def nodes(binary: str) -> Iterator[Nodes]:
+        with new_nodes(binary) as nodes:
+            nodes.start_all()
+            yield nodes
+
+    @pytest.mark.parametrize("check", ON_ONE_SHARD)
+    def test_transaction(self, check: Callable[[Nodes], None], nodes: Nodes) -> None:
+        check(nodes)
 
 
-def main() -> None:
-    known = {test.__name__ for test in ON_ONE_SHARD + ON_TWO_SHARDS}
-    names, failures = set(sys.argv[1:]) or known, []
-    assert names <= known, f"unknown tests {names - known}; choose from {sorted(known)}"
-    for tests, shards in (ON_ONE_SHARD, None), (ON_TWO_SHARDS, [3, 1]):
-        if chosen := [test for test in tests if test.__name__ in names]:
-            with tempfile.TemporaryDirectory(prefix="larder-transactions-") as home:
-                where = os.environ["LARDER_BIN"], Path(home)
-                with Shards(*where, shards) if shards else Nodes(*where) as nodes:
-                    failures += failures_of(chosen, nodes)
-    if failures:
-        lines = (line for error in failures for line in traceback.format_exception(error))
-        # A timeout is retried, so it must not hide a wrong result.
-        exit_with(min(failures, key=is_timeout), "".join(lines))
-
-
-if __name__ == "__main__":
-    run_test(main)
+def test_function_without_shard_0(binary: str) -> None:
+    with new_nodes(binary, Shards, sizes=[3, 1]) as nodes:
+        nodes.start_all()
+        function_without_shard_0(nodes)

@@ -1,13 +1,14 @@
 """No command ignores a word that it does not know: what Redis refuses, Larder refuses."""
 
-import os
-import tempfile
 from pathlib import Path
 
+import pytest
+from harness import tools
 from harness.resp import Client, ReplyError
 from harness.servers import Larder, Redis
-from harness.timeouts import run_test
 from redis_rows import examples, rows
+
+pytestmark = pytest.mark.lane("redis", "others")
 
 WORD = b"nosuchword"
 #: The errors of Redis that are about the words of a command.
@@ -52,14 +53,7 @@ def compare(larder: tuple, redis: tuple) -> None:
     print(f"Larder and Redis refuse the same {len(refused)} commands with an unknown word")
 
 
-def main() -> None:
-    server = os.environ.get("NEWER_REDIS", "redis-server")
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-words-") as home,
-        Larder(os.environ["LARDER_BIN"], Path(home) / "nodes") as larder,
-        Redis(server, larder.address[0], Path(home)) as redis,
-    ):
+def test_unknown_words(binary: str, home: Path, redis_server: str) -> None:
+    server = tools.optional(tools.newer_redis) or redis_server
+    with Larder(binary, home / "nodes") as larder, Redis(server, larder.address[0], home) as redis:
         compare(larder.address, redis.address)
-
-
-run_test(main)

@@ -1,18 +1,19 @@
 """Many of the largest writes at once, on three full nodes: each waits for its turn."""
 
-import os
 import re
-import tempfile
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import redis
+import pytest
 from harness.nodes import Nodes
 from harness.service import leader
-from harness.timeouts import converges, run_test
-from large_values import LIMIT, VALUE, connect
+from harness.timeouts import converges
+from test_large_values import LIMIT, VALUE, connect
+
+pytestmark = [pytest.mark.lane("redis", "others"), pytest.mark.idle, pytest.mark.optimized]
 
 MEMORY_MIB = 512
 CLIENTS = 6
@@ -63,24 +64,16 @@ def peak_mib(pid: int) -> int:
     return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) // 1024
 
 
-def main() -> None:
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-waiting-writes-") as home,
-        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
-    ):
-        nodes.extra = {ordinal: {"MEMORY_LIMIT": f"{MEMORY_MIB}Mi"} for ordinal in range(3)}
-        nodes.start_all()
-        limit = {"proto-max-bulk-len": str(LIMIT)}
-        converges("the value limit", lambda: connect(nodes, 0).config_get(*limit) == limit)
-        fill(nodes)
-        follower = (leader(nodes) + 1) % 3
-        failed = {name: failures(nodes, follower, write) for name, write in WRITES.items()}
-        name_the_most_keys(connect(nodes, follower))
-        peaks = [peak_mib(process.pid) for process in nodes.processes.values()]
-        print(f"the nodes have used {peaks} MiB")
-        assert not any(failed.values()), failed
-        assert max(peaks) < MEMORY_MIB
-
-
-if __name__ == "__main__":
-    run_test(main)
+def test_waiting_writes(nodes: Nodes) -> None:
+    nodes.extra = {ordinal: {"MEMORY_LIMIT": f"{MEMORY_MIB}Mi"} for ordinal in range(3)}
+    nodes.start_all()
+    limit = {"proto-max-bulk-len": str(LIMIT)}
+    converges("the value limit", lambda: connect(nodes, 0).config_get(*limit) == limit)
+    fill(nodes)
+    follower = (leader(nodes) + 1) % 3
+    failed = {name: failures(nodes, follower, write) for name, write in WRITES.items()}
+    name_the_most_keys(connect(nodes, follower))
+    peaks = [peak_mib(process.pid) for process in nodes.processes.values()]
+    print(f"the nodes have used {peaks} MiB")
+    assert not any(failed.values()), failed
+    assert max(peaks) < MEMORY_MIB

@@ -1,4 +1,4 @@
-"""Runs one suite on one server. judge.py starts this program in a network namespace.
+"""Runs one suite on one server. test_suites.py starts this program in a network namespace.
 
     suites.py NAME FOLDER SERVER HOME
 
@@ -91,7 +91,7 @@ def rq(folder: Path, home: Path) -> Results:
 def main() -> None:
     name, folder, server, home = sys.argv[1:]
     # The suites flush whatever listens on the port of Redis.
-    assert os.getppid() == 1, "this is no namespace of judge.py; use tests/compat/suites/run"
+    assert os.getppid() == 1, "this is no namespace of test_suites.py; use tests/pytest"
     suite = {"asynq": asynq, "centrifuge": centrifuge, "rq": rq}[name]
     with SERVERS[server](Path(home)):
         results = suite(Path(folder), Path(home))

@@ -1,20 +1,39 @@
-"""Runs one suite on Larder and on Redis, and compares the results with differences.toml.
+"""Runs the own tests of Redis libraries on Larder and on Redis, and compares the results.
 
-    judge.py NAME FOLDER
+The suites have fixed addresses, so each run gets a network of its own. That needs root.
+
+differences.toml lists each test that passes only on Redis, with the reason. A suite fails if there
+is another such test, or if a listed one passes on Larder. $SUITES_ONLY selects tests by a part of
+their names, for example `SUITES_ONLY=TestEnqueue tests/pytest --long -k asynq`.
 """
 
 import json
 import os
 import subprocess
-import sys
-import tempfile
-import time
 import tomllib
 from pathlib import Path
 
-from harness.timeouts import EXIT_CODE, TimedOut, run_test
+import pytest
+from harness import tools
+from harness.timeouts import EXIT_CODE, TimedOut
+
+pytestmark = [pytest.mark.long, pytest.mark.optimized]
 
 HERE = Path(__file__).resolve().parent
+REQUIREMENTS = "tests/compat/suites/requirements.txt"
+#: Go modules, their checksums as in go.sum, and their packages. Their go.sum pins what they need.
+GO_SUITES = {
+    "asynq": (
+        "github.com/hibiken/asynq@v0.26.0",
+        "h1:1Zxr92MlDnb1Zt/QR5g2vSCqUS03i95lUfqx5X7/wrw=",
+        [".", "./internal/rdb"],
+    ),
+    "centrifuge": (
+        "github.com/centrifugal/centrifuge@v0.40.1",
+        "h1:F+IRUBPsx4MDR2sU+lMRefV0siaZBinlecXMRByeIQw=",
+        ["."],
+    ),
+}
 LIMIT = 1800  # seconds for a suite
 ONLY = os.environ.get("SUITES_ONLY", "")
 # A test that fails on both servers shows nothing, so a broken set-up must not pass.
@@ -32,7 +51,8 @@ def run(name: str, folder: str, home: Path) -> list[dict]:
     try:
         for server in ("Larder", "Redis"):
             (home / server).mkdir()
-            command = [sys.executable, HERE / "suites.py", name, folder, server, home / server]
+            command = [tools.python_with(REQUIREMENTS), HERE / "suites.py"]
+            command += [name, folder, server, home / server]
             runs[server] = subprocess.Popen([*ISOLATED, *command], stdin=subprocess.DEVNULL)
         for server, process in runs.items():
             if process.wait(LIMIT) == EXIT_CODE:
@@ -80,17 +100,27 @@ def judge(name: str, larder: dict, redis: dict, listed: dict[str, str]) -> list[
     return wrong + [f"{test} is listed without a reason" for test in listed if not listed[test]]
 
 
-def main() -> None:
-    name, folder = sys.argv[1:]
+def compiled(name: str) -> Path:
+    """A folder with the compiled tests of a Go module, and a link to its source."""
+    module, checksum, packages = GO_SUITES[name]
+    folder = tools.CACHE / f"suite-{name}"
+    folder.mkdir(parents=True, exist_ok=True)
+    found = json.loads(tools.install(name, "go", "mod", "download", "-json", module, cwd=folder))
+    assert found["Sum"] == checksum, f"{module} has a wrong checksum: {found}"
+    (folder / "source").unlink(missing_ok=True)
+    (folder / "source").symlink_to(found["Dir"])
+    build = "go", "test", "-c", "-vet=off", "-tags", "integration", "-o", f"{folder}/", *packages
+    tools.install(name, *build, cwd=found["Dir"], env=os.environ | {"CGO_ENABLED": "0"})
+    return folder
+
+
+@pytest.mark.parametrize("name", [*GO_SUITES, "rq"])
+def test_suite(name: str, binary: str, home: Path) -> None:
+    if not tools.succeeds("unshare", "--net", "--pid", "--fork", "--mount-proc", "true"):
+        pytest.skip("it needs root, for namespaces")
+    tools.system_program("ip", "iproute2")
+    os.environ.update(LARDER_BIN=binary, NEWER_REDIS=tools.newer_redis())
+    folder = compiled(name) if name in GO_SUITES else tools.python_source(REQUIREMENTS, name)
     listed = tomllib.loads((HERE / "differences.toml").read_text())[name]
-    begun = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="larder-suite-") as home:
-        larder, redis = run(name, folder, Path(home))
-    wrong = judge(name, larder, redis, listed)
-    print(f"{name} took {time.monotonic() - begun:.0f} s", flush=True)
-    if wrong:
-        sys.exit("\n".join(f"FAILED: {name}: {line}" for line in wrong))
-
-
-if __name__ == "__main__":
-    run_test(main)
+    wrong = judge(name, *run(name, str(folder), home), listed)
+    assert not wrong, "\n".join(wrong)

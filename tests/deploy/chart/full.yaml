@@ -1,4 +1,4 @@
-# A non-default setting of every value that affects mode statefulset. gate.py adds shards.
+# A non-default setting of every value that affects mode statefulset. test_chart.py adds shards.
 replicas: 4
 maxVoters: 3
 commonAnnotations: {example.com/owner: shop}

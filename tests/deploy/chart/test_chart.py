@@ -1,5 +1,9 @@
-#!/usr/bin/env python3
-"""Tests of charts/larder, started by `run`. rules.py has the rules for rendered objects."""
+"""Tests of charts/larder, without a cluster.
+
+helm renders a matrix of values and Kubernetes versions. kubernetes-validate, yamllint and rules.py
+check the results, and planted violations show that each of them can fail. Prometheus' promtool runs
+the alerts. Only the long run has checkov, which takes minutes to install.
+"""
 
 import base64
 import copy
@@ -10,9 +14,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import sys
-import time
-import traceback
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from itertools import product
@@ -20,6 +21,7 @@ from pathlib import Path
 from threading import Lock
 
 import kubernetes_validate
+import pytest
 import yaml
 import yamllint.config
 import yamllint.linter
@@ -28,6 +30,8 @@ import alerts
 import api_server
 import rules
 import values_table
+from harness import tools
+from harness.fixtures import directory
 
 HERE = Path(__file__).resolve().parent
 REPOSITORY = rules.REPOSITORY
@@ -77,27 +81,21 @@ BASES = {
 LOOKUP = 'lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname)'
 WORK = Path()
 LOCK = Lock()
-TESTS = []
-# These run only with --long.
-LONG = []
 # Without --long, only these cases get `helm lint`, yamllint, a search for gaps in their notes, and
 # the schemas of every version of Kubernetes; the others get those of the oldest and the newest.
 # Only `full` is rendered for each version. No template may depend on the version: see
 # `two_renders_are_equal`.
 SAMPLE = ("default", "full", "full-daemonset", "init", "limited", "ipv6")
-IS_LONG = sys.argv[2:] == ["--long"]
+IS_LONG = False
 
 
 class Failed(Exception):
     """A failed test, with what was found."""
 
 
-class Skipped(Exception):
-    """A test that this machine cannot run, with the reason."""
-
-
 def test(function):
-    TESTS.append(function)
+    """Makes pytest collect the function, whatever its name."""
+    function.__test__ = True
     return function
 
 
@@ -429,7 +427,7 @@ def yamllint_of_what_is_rendered_and_written():
 def checkov(folder):
     """Everything that checkov finds in a folder, as (check, kind and name, title of the check)."""
     command = [
-        "checkov",
+        tools.python_with("tests/deploy/chart/tools-long.txt").with_name("checkov"),
         "--directory",
         folder,
         "--framework",
@@ -457,7 +455,8 @@ def checkov(folder):
         yield entry["check_id"], f"{kind} {name}", entry["check_name"]
 
 
-@LONG.append
+@test
+@pytest.mark.long
 def checkov_finds_only_what_is_allowed():
     # One call for all renders, because checkov is slow. The names tell them apart.
     texts = {
@@ -1331,7 +1330,8 @@ def values_that_are_new_get_their_defaults():
         raise Failed("values that values.yaml lacks do not get their defaults")
 
 
-@LONG.append
+@test
+@pytest.mark.long
 def each_null_means_the_default():
     """As above, but one value at a time, so that no null hides the effect of another."""
     wanted = template({})
@@ -1628,7 +1628,7 @@ def the_notes_say_what_to_type_and_what_it_means():
 @test
 def alerts_fire_when_they_should():
     if not shutil.which("promtool"):
-        raise Skipped("promtool is missing")
+        pytest.skip("promtool is missing")
     values = {
         "metrics": {"prometheusRule": {"enabled": True}},
         # The alert for backups waits for longer than one may take.
@@ -2037,7 +2037,7 @@ def alert_groups(metrics):
 @test
 def alerts_follow_the_scrape_interval():
     if not shutil.which("promtool"):
-        raise Skipped("promtool is missing")
+        pytest.skip("promtool is missing")
     groups = alert_groups({"podMonitor": {"interval": "4m"}})
     found = alerts.wrong(groups, WORK, alerts.RARE_SCRAPE_CASES, alerts.TWO_SHARDS, "4m", "30s")
     report(filter(None, [found]))
@@ -2234,46 +2234,13 @@ def the_helm_commands_of_the_manual_work():
     print(f"{count} commands")
 
 
-def main():
-    global WORK
-    WORK = Path(sys.argv[1])
-    parts = sys.argv[2:]
-    if IS_LONG:
-        chosen = TESTS + LONG
-    else:
-        chosen = [
-            function
-            for function in TESTS
-            if not parts or any(part in function.__name__ for part in parts)
-        ]
-    failed, skipped, start = 0, 0, time.monotonic()
-    for function in chosen:
-        began = time.monotonic()
-        try:
-            function()
-            print(
-                f"test chart::{function.__name__} ... ok ({time.monotonic() - began:.1f}s)",
-                flush=True,
-            )
-        except Skipped as why:
-            skipped += 1
-            print(f"SKIPPED: chart::{function.__name__}: {why}", flush=True)
-        except Failed as found:
-            failed += 1
-            print(f"test chart::{function.__name__} ... FAILED\n{found}", flush=True)
-        except Exception:
-            failed += 1
-            print(
-                f"test chart::{function.__name__} ... FAILED\n{traceback.format_exc()}", flush=True
-            )
-    word = "FAILED" if failed or not chosen else "ok"
-    passed = len(chosen) - failed - skipped
-    print(
-        f"\ntest result: {word}. {passed} passed; {failed} failed; {skipped} ignored; "
-        f"finished in {time.monotonic() - start:.2f}s"
-    )
-    return 1 if failed or not chosen else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.fixture(scope="module", autouse=True)
+def settings(is_long):
+    global WORK, IS_LONG
+    tools.optional(tools.prometheus_program, "promtool")
+    with directory() as home, pytest.MonkeyPatch.context() as patch:
+        WORK, IS_LONG = home, is_long
+        # Do not use the caller's helm settings or repositories.
+        for kind in "CACHE", "CONFIG", "DATA":
+            patch.setenv(f"HELM_{kind}_HOME", str(home / "helm"))
+        yield

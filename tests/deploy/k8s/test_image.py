@@ -9,14 +9,11 @@ import os
 import re
 import struct
 import subprocess
-import sys
 import tarfile
-import tempfile
-import time
 import tomllib
-import traceback
 from pathlib import Path
 
+import pytest
 from ruamel.yaml import YAML
 
 ROOT = Path(__file__).parents[3]
@@ -272,24 +269,6 @@ TESTS = [
 ]
 
 
-def main() -> int:
-    failed, start = 0, time.monotonic()
-    for test in TESTS:
-        verdict = "ok"
-        with tempfile.TemporaryDirectory(prefix="larder-image-") as folder:
-            try:
-                test(Path(folder))
-            except Exception:
-                failed += 1
-                verdict = f"FAILED\n{traceback.format_exc()}"
-        print(f"test image::{test.__name__} ... {verdict}", flush=True)
-    word = "FAILED" if failed else "ok"
-    print(
-        f"\ntest result: {word}. {len(TESTS) - failed} passed; {failed} failed; 0 ignored; "
-        f"finished in {time.monotonic() - start:.2f}s"
-    )
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("check", TESTS)
+def test_image(check, home: Path) -> None:
+    check(home)

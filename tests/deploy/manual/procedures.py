@@ -1,7 +1,7 @@
 """Follows the numbered steps of a page, and compares its `console` blocks with the real output.
 
-A function for each page does what the prose tells the reader, on the hosts a to d. suite.py runs
-`procedures.py PAGE` in a network namespace of its own, in an empty directory.
+A function for each page does what the prose tells the reader, on the hosts a to d. test_commands.py
+runs `procedures.py PAGE` in a network namespace of its own, in an empty directory.
 """
 
 import hashlib
@@ -16,7 +16,7 @@ from pathlib import Path
 from harness.timeouts import converges, eventually, run_test
 
 ROOT = Path(__file__).resolve().parents[3]
-LARDER = os.environ["LARDER_BIN"]
+LARDER = os.environ.get("LARDER_BIN", "")
 HOSTS = "abcd"
 SECONDS = 60
 #: Numbers that are the same in every run: names of nodes, and counts of nodes or connections.

@@ -2,6 +2,9 @@
 
 A command that neither runs here nor matches ELSEWHERE fails the test. The README's Python block
 runs too, and procedures.py compares the output of procedures.
+
+The nodes have the chart's default memory and fixed addresses, so the tests have a network of their
+own. That needs root.
 """
 
 import os
@@ -11,17 +14,17 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-import traceback
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from pathlib import Path
 
-from harness.timeouts import EXIT_CODE, TimedOut, converges, verdict
+import pytest
+from harness import tools
+from harness.timeouts import converges, run_program
 from procedures import PROCEDURES
 
 ROOT = Path(__file__).resolve().parents[3]
-LARDER = os.environ["LARDER_BIN"]
+# `in_namespaces` sets the environment variable for the process that runs the tests.
+LARDER = os.environ.get("LARDER_BIN", "")
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
 ENV |= {"LARDER_BENCH_DURATION": "300ms", "LARDER_BENCH_WARM_UP": "0s", "no_proxy": "*"}
 # pip finds all dependencies in this Python's packages. It reads the second variable inverted.
@@ -39,7 +42,7 @@ ELSEWHERE = {
 }
 #: Lines that another test reads from this page, and runs.
 ELSEWHERE_ON_PAGE = {
-    "recipes": r"python examples/recipes/\w+\.py$",  # tests/compat/recipes/recipes.py
+    "recipes": r"python examples/recipes/\w+\.py$",  # tests/compat/recipes
     "go": r"go (get|mod edit|mod tidy)",  # tests/compat/clients/go_module.py
 }
 #: What a reader replaces.
@@ -214,10 +217,7 @@ def page_works(page: Path, home: Path) -> None:
 def steps_work(page: str, home: Path) -> None:
     isolated = ["unshare", "--net", "bash", "-ec", 'ip link set lo up; exec "$@"', "bash"]
     command = [*isolated, sys.executable, ROOT / "tests/deploy/manual/procedures.py", page]
-    env = ENV | {"LARDER_BIN": LARDER}
-    done = subprocess.run(command, cwd=home, env=env, capture_output=True, text=True)
-    if done.returncode != 0:
-        raise (TimedOut if done.returncode == EXIT_CODE else AssertionError)(done.stderr)
+    run_program(command, cwd=home, env=ENV | {"LARDER_BIN": LARDER})
 
 
 #: The values of the placeholders in quoted commands.
@@ -286,31 +286,45 @@ def quoted_commands_work(home: Path) -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def main() -> int:
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-manual-") as directory,
-        ThreadPoolExecutor(1) as background,
-    ):
-        home = Path(directory)
-        tests = {page.stem: partial(page_works, page) for page in PAGES if blocks(page)}
-        tests["quoted_commands"] = quoted_commands_work
-        steps = {f"{page}_steps": partial(steps_work, page) for page in PROCEDURES}
-        chosen, failed = sys.argv[1:] or [*tests, *steps], 0
-        for name in chosen:
-            (home / name).mkdir()
-        # Procedures mostly wait for elections, so they run beside the other tests.
-        begun = {one: background.submit(steps[one], home / one) for one in chosen if one in steps}
-        for name in chosen:
-            try:
-                begun[name].result() if name in begun else tests[name](home / name)
-                print(f"test manual::{name} ... ok", flush=True)
-            except Exception as error:
-                failed += 1
-                print(f"test manual::{name} ... {verdict(error)}\n{traceback.format_exc()}")
-    word = "FAILED" if failed else "ok"
-    print(f"\ntest result: {word}. {len(chosen) - failed} passed; {failed} failed; 0 ignored")
-    return 1 if failed else 0
+#: The command that makes the namespaces also changes them, so nothing here can change the machine.
+NAMESPACES = r"""
+ip link set lo up
+ip addr add 10.0.0.1 dev lo
+ip addr add 10.0.0.5 dev lo
+mount -t tmpfs none /var/lib
+mkdir /var/lib/larder
+printf "127.0.0.%s\n" "1 localhost a" "2 b" "3 c" "4 d" > /var/lib/hosts
+mount --bind /var/lib/hosts /etc/hosts
+exec "$@"
+"""
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def in_namespaces() -> list[str]:
+    """Installs the tools first, because the namespaces have no route to a registry."""
+    if not tools.succeeds("unshare", "--net", "--mount", "true"):
+        pytest.skip("it needs root, for a network namespace")
+    tools.system_program("ip", "iproute2")
+    for program in "redis-server", "openssl", "curl", "git":
+        tools.system_program(program)
+    tools.conda_program("grpcurl")
+    # A release build, because the manual's load tests write 100,000 keys.
+    binary = f"LARDER_BIN={tools.larder_binary(is_optimized=True)}"
+    return ["env", binary, "unshare", "--net", "--mount", "bash", "-ec", NAMESPACES, "bash"]
+
+
+@pytest.mark.lane("manual", "pages", command=in_namespaces)
+@pytest.mark.parametrize("page", list(filter(blocks, PAGES)), ids=lambda page: page.stem)
+def test_page_works(page: Path, home: Path) -> None:
+    page_works(page, home)
+
+
+@pytest.mark.lane("manual", "pages", command=in_namespaces)
+def test_quoted_commands(home: Path) -> None:
+    quoted_commands_work(home)
+
+
+# Procedures mostly wait for elections, so they run beside the other tests.
+@pytest.mark.lane("manual", "steps", command=in_namespaces)
+@pytest.mark.parametrize("page", PROCEDURES)
+def test_steps(page: str, home: Path) -> None:
+    steps_work(page, home)

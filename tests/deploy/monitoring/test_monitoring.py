@@ -1,19 +1,15 @@
 """Each panel has data, sums over shards are right, and the expected alerts become active."""
 
 import json
-import os
 import socket
 import subprocess
-import sys
 import urllib.parse
 import urllib.request
-from pathlib import Path
 
 import yaml
-from harness.nodes import Nodes
-from harness.timeouts import converges, eventually, run_test
+from harness import tools
+from harness.timeouts import converges, eventually
 
-WORK = Path(sys.argv[1])
 PODS = ["larder-0", "larder-1", "larder-shard1-0"]
 # Their series exist only during a move, or after a fault.
 WITHOUT_DATA = {
@@ -61,11 +57,11 @@ def start_prometheus(nodes, rules):
         "rule_files": ["rules.yml"],
         "scrape_configs": [{"job_name": "larder", "static_configs": targets}],
     }
-    (WORK / "rules.yml").write_text(json.dumps(rules))
-    (WORK / "prometheus.yml").write_text(json.dumps(config))
+    (nodes.home / "rules.yml").write_text(json.dumps(rules))
+    (nodes.home / "prometheus.yml").write_text(json.dumps(config))
     flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--log.level=error"]
     listen = f"--web.listen-address={nodes.address}:9090"
-    return subprocess.Popen(["prometheus", *flags, listen], cwd=WORK)
+    return subprocess.Popen(["prometheus", *flags, listen], cwd=nodes.home)
 
 
 def larder(nodes, *arguments):
@@ -116,17 +112,14 @@ def judge(nodes, panels):
     return True
 
 
-def main():
+def test_monitoring(nodes):
+    tools.prometheus_program("prometheus")
     panels, rules = render()
-    with Nodes(os.environ["LARDER_BIN"], WORK) as nodes:
-        start_shards(nodes)
-        with start_prometheus(nodes, rules) as prometheus:
-            try:
-                eventually("a scrape", lambda: values(nodes, {"expr": "up == 1"}), 90)
-                converges("right panels and alerts", lambda: judge(nodes, panels), 120)
-            finally:
-                prometheus.kill()
+    start_shards(nodes)
+    with start_prometheus(nodes, rules) as prometheus:
+        try:
+            eventually("a scrape", lambda: values(nodes, {"expr": "up == 1"}), 90)
+            converges("right panels and alerts", lambda: judge(nodes, panels), 120)
+        finally:
+            prometheus.kill()
     print(f"{len(panels)} panels and all alerts were evaluated")
-
-
-run_test(main)

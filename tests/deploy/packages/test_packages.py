@@ -1,7 +1,7 @@
 """Installs the packages on three machines, and runs their service, HAProxy and DNS as the docs say.
 
-A machine is a clean root directory and a network namespace. `check` starts this program in
-namespaces of its own, which end with it.
+A machine is a clean root directory and a network namespace. The tests run in namespaces of their
+own, which end with them. That needs root. With --long, the whole of packages/load runs.
 """
 
 import functools
@@ -19,29 +19,22 @@ import tarfile
 import tempfile
 import time
 import tomllib
-import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import timeouts
+import pytest
+from harness import timeouts, tools
 
 ROOT = Path(__file__).parents[3]
-BINARY = Path(os.environ.pop("LARDER_BIN"))
-# The command line would warn of these variables, which it does not know.
-for variable in [name for name in os.environ if name.startswith("LARDER_")]:
-    del os.environ[variable]
+BINARY = Path()
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 UNIT = ROOT / "packages/larder.service"
-IS_LONG = sys.argv[1:] == ["--long"]
+IS_LONG = False
 # How long anything may take.
 PATIENCE = 60
 # The client's machine, which also runs HAProxy, and the nodes.
 CLIENT = "10.9.0.1"
 NODES = {"a": "10.9.0.11", "b": "10.9.0.12", "c": "10.9.0.13"}
-
-
-class Skipped(Exception):
-    """This machine lacks something that the test needs."""
 
 
 def run(*command, code: int = 0, timeout: float = 2 * PATIENCE, **more) -> str:
@@ -58,8 +51,8 @@ def run(*command, code: int = 0, timeout: float = 2 * PATIENCE, **more) -> str:
     return done.stdout
 
 
-def build(folder: Path, *more, binary: Path = BINARY) -> list[Path]:
-    command = ROOT / "packages/build"
+def build(folder: Path, *more, binary: Path | None = None) -> list[Path]:
+    command, binary = ROOT / "packages/build", binary or BINARY
     made = subprocess.run(
         [command, "--out", folder, "--binary", binary, *more], stdout=subprocess.PIPE, text=True
     )
@@ -328,7 +321,7 @@ def allowed_calls(unit: str) -> set[str]:
 
 def the_unit_is_sound_and_closed(folder: Path) -> None:
     if not shutil.which("systemd-analyze"):
-        raise Skipped("systemd-analyze is not installed")
+        pytest.skip("systemd-analyze is not installed")
     archive, _ = built()
     with tarfile.open(archive) as files:
         files.extractall(folder / "usr")
@@ -376,7 +369,7 @@ def nodes_whose_disks_are_missing_found_no_cluster(cluster: Cluster) -> None:
 
 def haproxy_starts_without_a_node_that_has_no_name(cluster: Cluster) -> None:
     if not shutil.which("haproxy"):
-        raise Skipped("haproxy is not installed")
+        pytest.skip("haproxy is not installed")
     config = (ROOT / "packages/haproxy.cfg").read_text()
     other = cluster.folder / "haproxy.cfg"
     other.write_text(config.replace(" c:", " c.invalid:"))
@@ -385,7 +378,7 @@ def haproxy_starts_without_a_node_that_has_no_name(cluster: Cluster) -> None:
 
 def haproxy_sends_clients_only_to_ready_nodes(cluster: Cluster) -> None:
     if not shutil.which("haproxy"):
-        raise Skipped("haproxy is not installed")
+        pytest.skip("haproxy is not installed")
     config, log = ROOT / "packages/haproxy.cfg", cluster.folder / "haproxy"
     run("haproxy", "-c", "-f", config)
     subprocess.Popen(
@@ -468,44 +461,41 @@ TOGETHER = [
 ]
 
 
-def verdict(test, place) -> str:
-    try:
-        test(place)
-    except Skipped as why:
-        print(f"SKIPPED: packages::{test.__name__}: {why}")
-        return "ignored"
-    except Exception as error:
-        return f"{timeouts.verdict(error)}\n{traceback.format_exc()}"
-    return "ok"
+def in_namespaces() -> list[str]:
+    new = "unshare --net --mount --pid --fork --kill-child --mount-proc --propagation private"
+    if os.getuid() != 0 or not tools.succeeds(*new.split(), "true"):
+        pytest.skip("this needs root, for network namespaces and chroot")
+    needed = {"dpkg-deb": "dpkg", "readelf": "binutils", "ip": "iproute2"}
+    needed |= {"systemd-sysusers": "systemd", "systemd-tmpfiles": "systemd"}
+    for program, package in needed.items():
+        tools.system_program(program, package)
+    tools.optional(tools.system_program, "haproxy")
+    return ["env", f"LARDER_BIN={tools.larder_binary(is_optimized=True)}", *new.split()]
 
 
-def main() -> int:
-    if os.getpid() != 1:
-        sys.exit(
-            "Run tests/deploy/packages/check: these tests mount over /run and need its namespaces."
-        )
-    verdicts, start = [], time.monotonic()
-
-    def report(test, place) -> None:
-        began = time.monotonic()
-        verdicts.append(verdict(test, place))
-        took = f" ({time.monotonic() - began:.1f}s)" if verdicts[-1] == "ok" else ""
-        print(f"test packages::{test.__name__} ... {verdicts[-1]}{took}", flush=True)
-
-    for test in ALONE:
-        with tempfile.TemporaryDirectory(prefix="larder-packages-") as folder:
-            report(test, Path(folder))
-    cluster = Cluster()
-    for test in TOGETHER:
-        report(test, cluster)
-    passed, ignored = verdicts.count("ok"), verdicts.count("ignored")
-    failed = len(verdicts) - passed - ignored
-    print(
-        f"\ntest result: {'FAILED' if failed else 'ok'}. {passed} passed; {failed} failed; "
-        f"{ignored} ignored; finished in {time.monotonic() - start:.2f}s"
-    )
-    return 1 if failed else 0
+pytestmark = pytest.mark.lane("packages", command=in_namespaces)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.fixture(scope="module", autouse=True)
+def settings(is_long):
+    global BINARY, IS_LONG
+    assert os.getpid() == 1, "these tests mount over /run, so they need their own namespaces"
+    BINARY, IS_LONG = Path(os.environ["LARDER_BIN"]), is_long
+    for variable in [name for name in os.environ if name.startswith("LARDER_")]:
+        del os.environ[variable]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Cluster:
+    return Cluster()
+
+
+@pytest.mark.parametrize("check", ALONE)
+def test_package(check, home: Path) -> None:
+    check(home)
+
+
+@pytest.mark.ordered
+@pytest.mark.parametrize("check", TOGETHER)
+def test_machines(check, cluster: Cluster) -> None:
+    check(cluster)

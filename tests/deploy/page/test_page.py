@@ -1,18 +1,22 @@
-"""The status page of three nodes under load in a real browser, while the leader is killed."""
+"""The status page of three nodes under load in a real browser, while the leader is killed.
+
+$CHROMIUM names the browser. Without it, the installed one is used, or one from the system's
+packages. Pictures of the page are saved in target/page.
+"""
 
 import base64
 import json
 import os
+import shutil
 import subprocess
-import sys
-import tempfile
 import urllib.error
 import urllib.request
 from pathlib import Path
 
 from browser import Browser
+from harness import tools
 from harness.nodes import Nodes
-from harness.timeouts import converges, eventually, run_test
+from harness.timeouts import converges, eventually
 
 # The settings of this test are not for `larder`.
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
@@ -216,18 +220,17 @@ def run(nodes: Nodes, home: Path, pictures: Path) -> None:
             bench.kill()
 
 
-def main() -> None:
-    pictures = Path(sys.argv[1])
-    with tempfile.TemporaryDirectory(prefix="larder-page-") as directory:
-        home = Path(directory)
-        with Nodes(os.environ["LARDER_BIN"], home) as nodes:
-            try:
-                run(nodes, home, pictures)
-            except BaseException:
-                # The reason comes last, because a long output loses its beginning.
-                print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-                raise
+def find_browser() -> str:
+    for name in "chromium", "chromium-browser", "google-chrome":
+        if found := shutil.which(name):
+            return found
+    tools.apt("install_package", "fonts-dejavu-core")
+    return tools.system_program("chromium")
+
+
+def test_page(nodes: Nodes) -> None:
+    os.environ["CHROMIUM"] = os.environ.get("CHROMIUM") or find_browser()
+    pictures = tools.ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "page"
+    pictures.mkdir(parents=True, exist_ok=True)
+    run(nodes, nodes.home, pictures)
     print(f"the page was seen; pictures are in {pictures}")
-
-
-run_test(main)

@@ -1,9 +1,12 @@
-"""A cluster is lost, and comes back from a bucket by the Jobs of the chart. See ./run."""
+"""A cluster is lost, and comes back from a bucket by the Jobs of the chart.
+
+The Jobs' commands run on this host: against real nodes, with rclone and the S3 server SeaweedFS on
+loopback. The step `bucket` of tests/deploy/k8s runs the Jobs themselves, but has no time for the
+failures and the retention.
+"""
 
 import json
-import os
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -13,9 +16,10 @@ from pathlib import Path
 import yaml
 from e2e.store import BUCKET, SECRET, Store
 
+from harness import tools
 from harness.nodes import Nodes, environment_without, loopback_address
 from harness.resp import Client
-from harness.timeouts import eventually, run_test
+from harness.timeouts import eventually
 
 CHART = Path(__file__).parents[3] / "charts/larder"
 
@@ -66,7 +70,7 @@ class Release:
 @contextmanager
 def installed(home: Path, store: Store) -> Iterator[Release]:
     home.mkdir()
-    with Nodes(os.environ["LARDER_BIN"], home, [1], free_ports=True) as nodes:
+    with Nodes(tools.larder_binary(is_optimized=False), home, [1], free_ports=True) as nodes:
         nodes.start(0, env=environment_without("LARDER_"))
         nodes.wait_ready()
         yield Release(nodes, store)
@@ -112,12 +116,8 @@ def drill(home: Path, store: Store) -> None:
     assert "notes" in store.rclone("lsf", f"store:{BUCKET}/larder")
 
 
-def main() -> None:
-    with tempfile.TemporaryDirectory(prefix="larder-store-") as home:
-        with Store(Path(sys.argv[1]), Path(home) / "store", loopback_address(250)) as store:
-            store.make_bucket()
-            drill(Path(home), store)
-    print("test store::drill ... ok")
-
-
-run_test(main)
+def test_store_drill(home: Path) -> None:
+    programs = Path(tools.output("tests/tools/object-store"))
+    with Store(programs, home / "store", loopback_address(250)) as store:
+        store.make_bucket()
+        drill(home, store)

@@ -7,9 +7,7 @@ import secrets
 import shutil
 import socket
 import subprocess
-import sys
 import time
-import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
@@ -18,8 +16,13 @@ from socketserver import TCPServer
 
 import grpc
 from larder.v1 import cache_pb2, cache_pb2_grpc
+import pytest
+from harness import tools
+from harness.fixtures import with_generated_stubs
 from harness.nodes import Nodes
-from harness.timeouts import TimedOut, converges, eventually, verdict
+from harness.timeouts import TimedOut, converges, eventually
+
+pytestmark = pytest.mark.lane("traces", command=with_generated_stubs)
 
 KEY, VALUE = "the-key-of-somebody", "the-value-of-somebody"
 WRITE = {"proposal queue", "disk", "quorum", "apply"}
@@ -370,25 +373,17 @@ TESTS = [
 ]
 
 
-def main() -> int:
-    for name in [name for name in os.environ if name.startswith("OTEL_")]:
-        del os.environ[name]
-    chosen = [test for test in TESTS if test.__name__ in sys.argv[2:] or not sys.argv[2:]]
-    failed = 0
-    for test in chosen:
-        (home := Path(sys.argv[1]) / test.__name__).mkdir()
-        nodes = Nodes(os.environ["LARDER_BIN"], home)
-        try:
-            with nodes:
-                test(nodes)
-            print(f"test traces::{test.__name__} ... ok", flush=True)
-        except Exception as error:
-            failed += 1
-            print(f"test traces::{test.__name__} ... {verdict(error)}")
-            print(f"{traceback.format_exc()}\n{nodes.logs()}", flush=True)
-    word = "FAILED" if failed else "ok"
-    print(f"\ntest result: {word}. {len(chosen) - failed} passed; {failed} failed; 0 ignored")
-    return 1 if failed else 0
+@pytest.fixture(autouse=True)
+def compiled_collector(monkeypatch: pytest.MonkeyPatch) -> None:
+    def build(home: Path) -> None:
+        command = "go", "build", "-buildvcs=false", "-o", home / "collector"
+        tools.install("the collector", *command, cwd=source, env=os.environ | {"CGO_ENABLED": "0"})
+
+    source = Path(__file__).with_name("collector")
+    home = tools.cached("collector", build, *sorted(source.iterdir()))
+    monkeypatch.setenv("COLLECTOR", str(home / "collector"))
 
 
-sys.exit(main())
+@pytest.mark.parametrize("check", TESTS)
+def test_traces(check, nodes: Nodes) -> None:
+    check(nodes)

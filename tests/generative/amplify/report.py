@@ -1,4 +1,4 @@
-"""The bars, the findings, and the result lines that tests/tools/results reads."""
+"""The bars, the findings, and the summary of a run."""
 
 import time
 from collections import Counter
@@ -22,7 +22,7 @@ def summary(figures: Figures) -> str:
 
 
 class Report:
-    """Prints findings at once, and the results of the rows at the end."""
+    """Prints findings at once, and a summary at the end."""
 
     def __init__(self, is_verbose: bool):
         self.is_verbose = is_verbose
@@ -74,10 +74,10 @@ class Report:
         self.rows[row] = False
         print(f"FINDING {row} {text}")
 
-    def finish(self) -> bool:
-        """Prints the results, and returns whether all rows have passed."""
-        for row, passed in sorted(self.rows.items()):
-            print(f"test amplify::{row} ... {'ok' if passed else 'FAILED'}")
+    def failed_rows(self) -> list[str]:
+        return sorted(row for row, passed in self.rows.items() if not passed)
+
+    def summarize(self) -> None:
         for row, reason in sorted(self.skipped.items()):
             print(f"not sent: {row}, which {reason}")
         for (kind, way), count in sorted(self.findings.items()):
@@ -90,9 +90,3 @@ class Report:
             f"{len(self.rows) - others} Redis commands and subcommands, {families['grpc']} gRPC "
             f"methods, {families['lua']} Lua functions; {self.cases} cases in {self.runs} runs"
         )
-        failed = list(self.rows.values()).count(False)
-        print(
-            f"test result: {'FAILED' if failed else 'ok'}. {len(self.rows) - failed} passed; "
-            f"{failed} failed; 0 ignored; finished in {time.monotonic() - self.begun:.0f}s"
-        )
-        return not failed

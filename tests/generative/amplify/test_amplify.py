@@ -7,13 +7,23 @@ repeats cases in a spread keyspace.
 
 `sized_values`, `sized_calls` and `sized_cases` define cases of the same rows on small, medium and
 largest values, and on long collections. `full_sweep` runs them on a full node.
+
+The default run has every row, with a fixed selection of its cases, and --long has all cases. The
+server names the rows, so they are one test. `--cases="WORD..."` selects among them:
+
+    NAME...          only these rows: `sort`, `xinfo`, `xinfo.stream`, `grpc.txn`, `lua.string.rep`,
+                     `grpc`, `lua`, `busy-scripts`
+    --spread         only the cases in a spread keyspace
+    --full           only the cases on a full node, and the rows `expire-time`, `forwarded-replies`
+                     and `old-log`; the last only with --long or by name
+    --full --size S  only one size: small, numerous, medium, largest, long or longest
+    --verbose        also prints each request with its figures; pytest's -s shows them at once
+
+$LARDER_OLD_BIN names a binary of release 0.5 for `old-log`. Without it, that is built.
 """
 
 import argparse
 import os
-import signal
-import sys
-import tempfile
 from pathlib import Path
 
 import busy_scripts
@@ -24,31 +34,32 @@ import spread_cases
 from case import Case
 from exceptions import ONLY_SPREAD
 from fixtures import KINDS
-from harness.installation import Installation, fast_directory
+import pytest
+from harness.installation import Installation
 from plan import Plan, sampled
 from report import Report
 from sized_cases import SizedCase
 from sized_values import SIZES
 from sweep import Sweep
 
+pytestmark = pytest.mark.optimized
+
 #: Through a follower, the default run has one of so many core cases on these kinds of value.
 FOLLOWER_SAMPLE, FOLLOWER_KINDS = 20, ("string", "list")
 
 
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tests/generative/amplify/run")
-    parser.add_argument("--short", action="store_true", help="the default")
-    parser.add_argument("--long", action="store_true", help="run all cases")
+def parse(words: str, is_long: bool) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="--cases", exit_on_error=False)
     parser.add_argument("--spread", action="store_true", help="only in a spread keyspace")
     parser.add_argument("--full", action="store_true", help="only on a full node")
     sizes = [size.name for size in SIZES]
     parser.add_argument("--size", action="append", choices=sizes, help="on a full node, only these")
     parser.add_argument("--verbose", action="store_true", help="print each request")
     parser.add_argument("rows", nargs="*", type=str.lower, help="only these rows")
-    return parser.parse_args()
+    return parser.parse_args(words.split(), argparse.Namespace(long=is_long))
 
 
-def run(options: argparse.Namespace, home: Path, report: Report) -> None:
+def run(options: argparse.Namespace, binary: str, home: Path, report: Report) -> None:
     def is_selected(row: str) -> bool:
         return not options.rows or any(f"{row}.".startswith(f"{one}.") for one in options.rows)
 
@@ -67,7 +78,6 @@ def run(options: argparse.Namespace, home: Path, report: Report) -> None:
         has_size = not options.size or case.size.name in options.size
         return has_size and (has_all_cases or full_sweep.is_sampled(case))
 
-    binary = os.environ["LARDER_BIN"]
     if not options.spread:
         full_sweep.run(binary, home / "full", report, is_selected, on_full_node)
         if is_selected(full_expire.TIME_ROW) and not options.size:
@@ -101,22 +111,24 @@ def run(options: argparse.Namespace, home: Path, report: Report) -> None:
             sweep.run(kind, [case.with_detour() for case in cases])
 
 
-def main() -> int:
-    options = parse()
-    sys.stdout.reconfigure(line_buffering=True)
-    # An exception unwinds the installations, which kill their nodes.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+def with_large_heap() -> list[str]:
+    """Otherwise glibc maps each large value anew, which takes a third of the clients' time."""
+    return ["env", f"MALLOC_MMAP_THRESHOLD_={32 << 20}", f"MALLOC_TRIM_THRESHOLD_={1 << 30}"]
+
+
+@pytest.mark.lane("amplify", command=with_large_heap)
+def test_amplify(pytestconfig: pytest.Config, is_long: bool, binary: str, fast_home: Path) -> None:
+    if not os.access("/proc/self/clear_refs", os.W_OK):
+        pytest.skip("it reads peak memory from Linux's /proc")
+    options = parse(pytestconfig.option.cases, is_long)
     report = Report(options.verbose)
-    with tempfile.TemporaryDirectory(prefix="larder-amplify-", dir=fast_directory()) as home:
-        run(options, Path(home), report)
-    for name in options.rows:
-        if not any(f"{row}.".startswith(f"{name}.") for row in [*report.rows, *report.skipped]):
-            report.fail(
-                name,
-                "[no row] the server has no such row. See tests/generative/amplify/run.",
-            )
-    return 0 if report.finish() else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        run(options, binary, fast_home, report)
+        for name in options.rows:
+            rows = [*report.rows, *report.skipped]
+            if not any(f"{row}.".startswith(f"{name}.") for row in rows):
+                report.fail(name, "[no row] the server has no such row. See test_amplify.py.")
+        report.summarize()
+    finally:
+        # A timeout is retried, so it must not hide a finding.
+        assert not report.failed_rows(), f"findings in {' '.join(report.failed_rows())}"

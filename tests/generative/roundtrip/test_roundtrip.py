@@ -1,11 +1,18 @@
-"""Whatever the state accepts survives every route out of Larder and back in. See ./run."""
+"""Whatever the state accepts survives every route out of Larder and back in.
 
-import argparse
+Builds random keyspaces, takes them out and back in, and compares all that a client can read. Redis
+7.0, Redis 8 and Valkey 9 take part. Then restores random installations that are full (`full`), and
+runs the tools while memory is short (`shortages`), against sources in trouble (`sources`), and as
+the chart's Jobs do (`jobs`).
+
+The default run has one seed and a selection of the routes. --long has ten seeds and all routes.
+`--seed N` gives the first seed. With $EARLIER_BIN, that binary writes the backups and dumps of
+ordinary keyspaces.
+"""
+
 import os
-import sys
-import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import cache, partial
 from pathlib import Path
@@ -15,9 +22,11 @@ import jobs
 import shortages
 import sources
 from contents import Contents
+import pytest
+from harness import tools
+from harness.fixtures import directory
 from harness.installation import fast_directory
 from harness.servers import Larder, Redis
-from harness.timeouts import verdict
 from routes import WITH_REDIS, WITH_SPREAD, WITHIN_LARDER, Setting, contents
 from values import Values
 
@@ -34,36 +43,31 @@ ONLY_SPREAD = "export_and_import:newer-redis"
 
 #: Whether the source is spread, and whether the target is.
 Ends = tuple[bool, bool]
+#: Each function gives the path of a server, or skips the test.
+SERVERS = {
+    "redis": partial(tools.system_program, "redis-server"),
+    "newer-redis": partial(tools.newer_redis, "redis"),
+    "newer-valkey": partial(tools.newer_redis, "valkey"),
+}
 
 
-def with_redis(route: Callable, binary: str, setting: Setting) -> list[str]:
-    with Redis(binary, setting.source.address[0], setting.home) as redis:
+def with_redis(route: Callable, server: str, setting: Setting) -> list[str]:
+    with Redis(SERVERS[server](), setting.source.address[0], setting.home) as redis:
         return route(setting, redis)
 
 
-def take(route: Callable, setting: Setting) -> list[str]:
-    setting.target.clear()
-    return route(setting)
+def with_server(check: Callable, server: str, binary: str, home: Path) -> list[str] | None:
+    return check(binary, home, server=SERVERS[server]())
 
 
-def passes(name: str, check: Callable[[], list[str] | None]) -> bool:
-    begun = time.monotonic()
-    try:
-        faults = check() or []
-        result = "FAILED" if faults else "ok"
-    except Exception as error:
-        faults, result = [f"{type(error).__name__}: {error}"], verdict(error)
-    for fault in faults[:SHOWN_FAULTS]:
-        print(f"    {fault}")
-    if len(faults) > SHOWN_FAULTS:
-        print(f"    and {len(faults) - SHOWN_FAULTS} more")
-    print(f"test roundtrip::{name} ... {result} <{time.monotonic() - begun:.1f}s>", flush=True)
-    return not faults
+def assert_no_faults(faults: list[str] | None) -> None:
+    if faults:
+        pytest.fail("\n".join([f"{len(faults)} faults:", *faults[:SHOWN_FAULTS]]), pytrace=False)
 
 
-def run(seed: int, routes: dict[str, tuple[Ends, Callable]], home: Path) -> list[bool]:
+@pytest.fixture(scope="class")
+def setting_of(seed: int, binary: str) -> Iterator[Callable[[Ends], Setting]]:
     """A spread source has three shards, and gets its keys before it is spread. Others have two."""
-    binary = os.environ["LARDER_BIN"]
     commands = Values(seed, int(time.time() * 1000)).databases()
 
     @cache
@@ -88,79 +92,66 @@ def run(seed: int, routes: dict[str, tuple[Ends, Callable]], home: Path) -> list
         larder, expected = source(ends[0])
         return Setting(larder, target(ends[1]), commands, expected, home)
 
-    with ExitStack() as stack:
-        return [
-            passes(name, partial(take, route, setting(ends)))
-            for name, (ends, route) in routes.items()
-        ]
+    with directory(fast_directory()) as home, ExitStack() as stack:
+        yield setting
 
 
-def all_checks(seeds: range, servers: list[str], is_long: bool) -> dict[str, Callable]:
+def case(name: str, value: object, is_short: bool = True):
+    return pytest.param(value, id=name, marks=() if is_short else pytest.mark.long)
+
+
+def all_checks(first_seed: int) -> Iterator:
     """The checks that have installations of their own. Each takes the binary and a directory."""
-    found: dict[str, Callable] = {f"full:{n}": partial(full.round_trip, seed=n) for n in seeds}
+    for seed in range(first_seed, first_seed + 12):
+        yield case(f"full:{seed}", partial(full.round_trip, seed=seed), seed < first_seed + 3)
     for check in shortages.WITHIN_LARDER:
-        found[f"shortages:{check.__name__}"] = check
-    with_server = [shortages.follow, shortages.rounding] if is_long else [shortages.follow]
-    for check in with_server if servers else []:
-        found[f"shortages:{check.__name__}"] = partial(check, server=servers[0].partition("=")[2])
-    found |= {f"jobs:{check.__name__}": check for check in jobs.ALL}
-    paths = [server.partition("=")[::2] for server in servers]
+        yield case(f"shortages:{check.__name__}", check)
+    for check in shortages.follow, shortages.rounding:
+        is_short = check is shortages.follow
+        yield case(f"shortages:{check.__name__}", partial(with_server, check, "redis"), is_short)
+    for check in jobs.ALL:
+        yield case(f"jobs:{check.__name__}", check)
     for check in sources.WITH_NEWEST + sources.WITH_ANY:
-        is_newest = check in sources.WITH_NEWEST
-        for name, path in paths if is_long else paths[-1:] if is_newest else paths[:1]:
-            found[f"sources:{check.__name__}:{name}"] = partial(check, server=path)
-    if is_long:
-        largest = partial(shortages.large_values, memory_mib=4096, strings=4)
-        found["shortages:largest_values"] = largest
-    return found
+        usual = "newer-valkey" if check in sources.WITH_NEWEST else "redis"
+        for server in SERVERS:
+            name = f"sources:{check.__name__}:{server}"
+            yield case(name, partial(with_server, check, server), server == usual)
+    largest = partial(shortages.large_values, memory_mib=4096, strings=4)
+    yield case("shortages:largest_values", largest, is_short=False)
 
 
-def all_routes(servers: list[str]) -> dict[str, tuple[Ends, Callable]]:
-    found = {}
+def all_routes() -> Iterator:
     for ends, routes in {(False, False): WITHIN_LARDER + WITH_REDIS, **WITH_SPREAD}.items():
         kinds = "-to-".join("spread" if is_spread else "ordinary" for is_spread in ends)
         for route in routes:
             name = f"{kinds}:{route.__name__}" if any(ends) else route.__name__
-            if route not in WITH_REDIS:
-                found[name] = ends, route
-                continue
-            for server, _, binary in (one.partition("=") for one in servers):
-                found[f"{name}:{server}"] = ends, partial(with_redis, route, binary)
-    return found
+            found = {name: route}
+            if route in WITH_REDIS:
+                found = {f"{name}:{one}": partial(with_redis, route, one) for one in SERVERS}
+            for name, take in found.items():
+                is_short = (not any(ends) and name != ONLY_SPREAD) or name.startswith(SHORT_SPREAD)
+                yield case(name, (ends, take), is_short)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--short", action="store_true")
-    parser.add_argument("--long", action="store_true")
-    parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--server", action="append", default=[], metavar="NAME=PATH")
-    parser.add_argument("names", nargs="*")
-    options = parser.parse_args()
-    routes = all_routes(options.server)
-    seeds = range(options.seed, options.seed + (12 if options.long else 3))
-    checks = all_checks(seeds, options.server, options.long)
-    if options.names:
-        checks = {name: one for name, one in checks.items() if name.startswith((*options.names,))}
-        routes = {name: one for name, one in routes.items() if name.startswith((*options.names,))}
-    elif not options.long:
-        routes = {
-            name: (ends, route)
-            for name, (ends, route) in routes.items()
-            if (not any(ends) and name != ONLY_SPREAD) or name.startswith(SHORT_SPREAD)
-        }
-    if not routes and not checks:
-        parser.error(f"no route begins with {' or '.join(options.names)}")
-    results = []
-    for seed in range(options.seed, options.seed + (10 if options.long else 1)):
-        with tempfile.TemporaryDirectory(prefix="larder-roundtrip-", dir=fast_directory()) as home:
-            results += run(seed, routes, Path(home))
-    for name, check in checks.items():
-        with tempfile.TemporaryDirectory(prefix="larder-roundtrip-", dir=fast_directory()) as home:
-            results.append(passes(name, partial(check, os.environ["LARDER_BIN"], Path(home))))
-    passed, failed = results.count(True), results.count(False)
-    print(f"\ntest result: {'FAILED' if failed else 'ok'}. {passed} passed; {failed} failed")
-    return min(failed, 1)
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    first = metafunc.config.option.seed
+    if "check" in metafunc.fixturenames:
+        metafunc.parametrize("check", list(all_checks(first)))
+    else:
+        seeds = [case(f"seed{seed}", seed, seed == first) for seed in range(first, first + 10)]
+        metafunc.parametrize("seed", seeds, scope="class")
 
 
-sys.exit(main())
+class TestRoutes:
+    """The routes share their installations, which end with this class."""
+
+    @pytest.mark.parametrize("route", list(all_routes()))
+    def test_route(self, route: tuple[Ends, Callable], setting_of: Callable) -> None:
+        ends, take = route
+        setting = setting_of(ends)
+        setting.target.clear()
+        assert_no_faults(take(setting))
+
+
+def test_check(check: Callable, binary: str, fast_home: Path) -> None:
+    assert_no_faults(check(binary, fast_home))

@@ -3,7 +3,6 @@
 import argparse
 import fnmatch
 import multiprocessing
-import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
@@ -78,24 +77,14 @@ def select(options: argparse.Namespace, home: Path) -> tuple[list[Case], dict[st
         for case in plan(calls, options.seed, options.long)
         if all(fnmatch.filter(case.name.split("/"), word) for word in options.words)
     ]
-    if not cases or any(case.call not in calls for case in cases):
-        sys.exit(f"no case matches {' '.join(options.words)}; --verbose prints the names of cases")
+    is_known = cases and all(case.call in calls for case in cases)
+    assert is_known, f"no case matches {' '.join(options.words)}; -vv -s prints the names of cases"
     return cases, calls
 
 
-def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tests/generative/routes/run")
-    for name in "--larder", "--redis":
-        parser.add_argument(name, required=True, help=argparse.SUPPRESS)
-    for name in "--short", "--long", "--verbose":
-        parser.add_argument(name, action="store_true")
-    parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("words", nargs="*")
-    return parser.parse_intermixed_args()
-
-
-def main() -> int:
-    options, start = parse_options(), time.monotonic()
+def compare(options: argparse.Namespace) -> tuple[list[Failure], Counter[str]]:
+    """Returns the failures, and how often each route was taken."""
+    start = time.monotonic()
     failures, routes, groups = [], Counter(), defaultdict(list)
     with (
         tempfile.TemporaryDirectory(prefix="larder-routes-", dir=fast_directory()) as home,
@@ -115,17 +104,4 @@ def main() -> int:
     print(f"\n{len(failures)} of {len(cases)} cases failed, in {time.monotonic() - start:.0f} s")
     counts = ", ".join(f"{route} {count}" for route, count in sorted(routes.items()))
     print(f"routes: {counts or 'unknown, because the nodes lack larder_redis_routes_total'}")
-    is_timeout = all(failure.is_timeout for failure in failures)
-    results = {"results": "FAILED" + " (TEST TIMEOUT)" * is_timeout if failures else "ok"}
-    if not options.words:
-        results["all_reached"] = "ok" if routes and all(routes.values()) else "FAILED"
-    for name, result in results.items():
-        print(f"test routes::{name} ... {result}")
-    failed = sum(result != "ok" for result in results.values())
-    verdict = "FAILED" if failed else "ok"
-    print(f"test result: {verdict}. {len(results) - failed} passed; {failed} failed; 0 ignored")
-    return int(failed > 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    return failures, routes

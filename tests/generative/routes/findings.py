@@ -59,4 +59,4 @@ def report(failures: list[Failure], calls: dict[str, Call]) -> None:
             print(f"  {dimension:6} {' '.join(values[:SHOWN_VALUES])}{more}")
         first = min(group, key=lambda one: (LOADS[one.case.load].amount, one.case))
         print(f"  {calls[first.case.call].text}: {first.detail}")
-        print(f"  tests/generative/routes/run {first.case.name}")
+        print(f"  tests/pytest tests/generative/routes --cases='{first.case.name}'")

@@ -1,4 +1,4 @@
-//! What the test suites of libraries expect of Redis. `tests/compat/redis/spread.py` has the
+//! What the test suites of libraries expect of Redis. `tests/compat/redis/test_spread.py` has the
 //! cluster port.
 
 use std::collections::HashMap;

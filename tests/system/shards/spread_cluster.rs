@@ -1,6 +1,6 @@
 //! The Rust client sends a call with one hash slot to the leader that owns it.
 //!
-//! `tests/compat/redis/spread.py` shows the same for clients of Redis Cluster.
+//! `tests/compat/redis/test_spread.py` shows the same for clients of Redis Cluster.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-// The driver of the Go client for scenarios.py. driver.py defines the protocol.
+// The driver of the Go client for test_scenarios.py. driver.py defines the protocol.
 package main
 
 import (

@@ -1,8 +1,6 @@
 """Runs one program against three nodes behind one address, and kills the leader meanwhile.
 
-    drive.py [--followers] NAME COMMAND...
-
-With --followers, the address leads only to nodes that are not killed. Then no command may fail.
+With `followers`, the address leads only to nodes that are not killed. Then no command may fail.
 If the name ends with -partition, the leader is cut off from its peers instead, and still takes
 connections of clients. If it ends with -spread, there are three shards, and the keyspace is spread
 before the leader of one is killed. After both, the program's writes must go straight to the owners.
@@ -16,16 +14,13 @@ something, and goes on until the key `leader-killed` exists. Its last line says 
 
 import os
 import subprocess
-import sys
-import tempfile
-import time
 from pathlib import Path
 
 from harness.nodes import Nodes
 from harness.resp import Connection
 from harness.service import Service, leader
 from harness.shards import Shards
-from harness.timeouts import TimedOut, eventually, exit_with
+from harness.timeouts import TimedOut, eventually
 from partition import Network, assert_is_down
 from restart import restart_under, start_with_data
 
@@ -89,23 +84,3 @@ def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bo
         program.kill()
         program.wait()
     return output.read_text().splitlines()[-1]
-
-
-def main(*arguments: str) -> None:
-    followers = arguments[0] == "--followers"
-    name, *command = arguments[followers:]
-    begun = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="larder-library-") as home:
-        output = Path(home) / "output"
-        where, is_spread = (os.environ["LARDER_BIN"], Path(home)), name.endswith("-spread")
-        with Shards(*where, [1, 1, 3]) if is_spread else Nodes(*where) as nodes:
-            try:
-                result = run(name, command, nodes, output, followers)
-            except (AssertionError, subprocess.TimeoutExpired) as error:
-                said = output.read_text() if output.exists() else ""
-                logs = nodes.logs()
-                exit_with(error, f"the nodes said:\n{logs}\n{said}\nFAILED: {name}: {error}")
-    print(f"{name}: {result} ({time.monotonic() - begun:.0f} s)")
-
-
-main(*sys.argv[1:])

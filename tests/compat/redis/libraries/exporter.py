@@ -1,15 +1,8 @@
-"""redis_exporter reads the metrics of one node.
+"""redis_exporter reads the metrics of one node."""
 
-    exporter.py BINARY
-"""
-
-import os
 import re
 import subprocess
-import sys
-import tempfile
 import urllib.request
-from pathlib import Path
 
 from harness.nodes import Nodes
 from harness.resp import Connection
@@ -33,16 +26,14 @@ def scrape(binary: str, nodes: Nodes) -> dict[str, float]:
     return {name: float(value) for name, value in found}
 
 
-def main(binary: str) -> None:
-    with tempfile.TemporaryDirectory(prefix="larder-exporter-") as home:
-        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
-            nodes.start_all()
-            client = Connection(nodes.address, nodes.port(0, 3))
-            for number in range(5):
-                client.ask("SET", f"key:{number}", "x" * 1000, *(["EX", 600] if number < 2 else []))
-            for number in range(7):
-                client.ask("GET", f"key:{number}")
-            metrics = scrape(binary, nodes)
+def check(binary: str, nodes: Nodes) -> None:
+    nodes.start_all()
+    client = Connection(nodes.address, nodes.port(0, 3))
+    for number in range(5):
+        client.ask("SET", f"key:{number}", "x" * 1000, *(["EX", 600] if number < 2 else []))
+    for number in range(7):
+        client.ask("GET", f"key:{number}")
+    metrics = scrape(binary, nodes)
     exact = {
         "redis_up": 1,
         "redis_keyspace_hits_total": 5,
@@ -65,6 +56,3 @@ def main(binary: str) -> None:
         value = metrics.get(name)
         assert value is not None and least <= value <= most, f"{name} is {value}"
     print(f"redis_exporter: read {len(metrics)} metrics of a node, {len(exact) + len(ranges)} are right")
-
-
-main(sys.argv[1])

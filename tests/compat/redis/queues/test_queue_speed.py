@@ -1,6 +1,6 @@
 """How fast Sidekiq and Celery are on three nodes, and on a Redis that syncs every write.
 
-    speed.py [TURNS]
+    tests/pytest -s -m benchmark -k queue_speed
 
 Prints a table in Markdown, with the medians of all turns. Both have the same disk and processors.
 """
@@ -14,10 +14,14 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
+import pytest
+from harness import tools
 from harness.nodes import Nodes
 from harness.resp import Connection
 from harness.service import leader
 from harness.timeouts import eventually
+
+pytestmark = [pytest.mark.lane("redis", "queues"), pytest.mark.benchmark, pytest.mark.optimized]
 
 HERE = Path(__file__).resolve().parent
 PYTHON = sys.executable
@@ -69,11 +73,12 @@ def measure(name: str, address: str, port: int, processes: list) -> dict[str, fl
     return {"sent per s": sent, "run per s": run, "processor µs per job": processor}
 
 
-def main(turns: int) -> None:
+def test_queue_speed(binary: str, turns: int = 3) -> None:
+    tools.system_program("sidekiq", "ruby-sidekiq")
     found: dict[tuple, dict[str, list]] = defaultdict(lambda: defaultdict(list))
     with tempfile.TemporaryDirectory(prefix="larder-speed-") as folder:
         home = Path(folder)
-        with Nodes(os.environ["LARDER_BIN"], home) as nodes:
+        with Nodes(binary, home) as nodes:
             nodes.start_all()
             port = nodes.port(0, 3) + 5
             options = ["--bind", nodes.address, "--port", str(port), "--dir", folder]
@@ -97,6 +102,3 @@ def main(turns: int) -> None:
     for (queue, store), values in found.items():
         medians = " | ".join(f"{statistics.median(values[head]):,.0f}" for head in heads)
         print(f"| {queue} | {store} | {medians} |")
-
-
-main(int(sys.argv[1]) if len(sys.argv) > 1 else 3)

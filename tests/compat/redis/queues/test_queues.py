@@ -1,33 +1,35 @@
 """A job queue on three nodes, while leaders are killed and workers restart.
 
-    run.py celery|sidekiq [--own|--shards|--restart]
-
 No client is connected to a node that is killed. Each acknowledged job must run, and run only once.
 Celery itself sometimes runs a job twice, with Redis too: a worker that is told to stop puts a job
 back although one of its processes runs it, or has just done so. Such jobs are counted apart.
 
-With --own, the nodes of the clients are killed instead, and the last line has the jobs that were
+With `own`, the nodes of the clients are killed instead, and the last line has the jobs that were
 lost or ran twice.
 
-With --shards, no node is killed. A fourth one is shard 1, and the queue's database moves back and
+With `shards`, no node is killed. A fourth one is shard 1, and the queue's database moves back and
 forth between the shards.
 
-With --restart, the queue is in database 1, and the node of its clients restarts with data.
+With `restart`, the queue is in database 1, and the node of its clients restarts with data.
 """
 
 import os
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from pathlib import Path
 
 from compat.redis.libraries.restart import restart_under, start_with_data
+import pytest
+from harness import tools
+from harness.fixtures import shown_at_failure
 from harness.nodes import Nodes
 from harness.resp import Connection
 from harness.service import Service, leader
-from harness.timeouts import converges, eventually, exit_with
+from harness.timeouts import converges, eventually
+
+pytestmark = pytest.mark.lane("redis", "queues")
 
 HERE = Path(__file__).resolve().parent
 ROUNDS = int(os.environ.get("REDIS_QUEUE_ROUNDS", "3"))
@@ -209,28 +211,31 @@ def finish(
     )
 
 
-def main(name: str, *options: str) -> None:
-    begun = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="larder-queue-") as folder:
-        home = Path(folder)
-        with Nodes(os.environ["LARDER_BIN"], home) as nodes:
-            queue = Queue(name, nodes, home)
-            try:
-                if options == ("--shards",):
-                    result = run_on_shards(queue, nodes)
-                elif options == ("--restart",):
-                    result = run_with_restart(queue, nodes)
-                else:
-                    nodes.start_all()
-                    result = run(queue, nodes, options == ("--own",))
-            except (AssertionError, subprocess.TimeoutExpired) as error:
-                said = (home / "log").read_text()[-8000:]
-                exit_with(error, f"{nodes.logs()}\n{said}\nFAILED: {name}: {error}")
-            finally:
-                for process in queue.processes:
-                    process.kill()
-                    process.wait()
-    print(f"{name}: {result} ({time.monotonic() - begun:.0f} s)")
-
-
-main(*sys.argv[1:])
+@pytest.mark.parametrize(
+    ("name", "fault"),
+    [
+        ("celery", "leader"),
+        ("sidekiq", "leader"),
+        ("sidekiq", "shards"),
+        *(pytest.param(name, "restart", marks=pytest.mark.long) for name in QUEUES),
+        *(pytest.param(name, "own", marks=pytest.mark.benchmark) for name in QUEUES),
+    ],
+)
+def test_queue(name: str, fault: str, nodes: Nodes) -> None:
+    if name == "sidekiq":
+        tools.system_program("sidekiq", "ruby-sidekiq")
+    queue = Queue(name, nodes, nodes.home)
+    try:
+        with shown_at_failure(nodes.home / "log"):
+            if fault == "shards":
+                result = run_on_shards(queue, nodes)
+            elif fault == "restart":
+                result = run_with_restart(queue, nodes)
+            else:
+                nodes.start_all()
+                result = run(queue, nodes, fault == "own")
+    finally:
+        for process in queue.processes:
+            process.kill()
+            process.wait()
+    print(f"{name}: {result}")

@@ -4,19 +4,17 @@ Celery keeps each job that a worker has taken in one hash, `unacked`, until the 
 workers take and finish 500 jobs per second while 10,000 others wait in the hash. Meanwhile other
 workers stop, and put their jobs back: they watch the hash, read a job, and move it to the queue.
 Each of them must succeed, and no job may be lost.
-
-    unacked.py
 """
 
-import os
-import tempfile
 import threading
 import time
-from pathlib import Path
 
+import pytest
 from harness.nodes import Nodes
 from harness.resp import Connection
 from harness.service import leader
+
+pytestmark = [pytest.mark.lane("redis", "queues"), pytest.mark.long]
 
 WAITING = 10_000
 JOB = "x" * 1000
@@ -72,37 +70,32 @@ def put_back(node: Connection, job: str) -> int:
     raise AssertionError("a worker cannot put its job back")
 
 
-def main() -> None:
-    larder = os.environ["LARDER_BIN"]
-    with tempfile.TemporaryDirectory() as home, Nodes(larder, Path(home)) as nodes:
-        nodes.start_all()
-        node = Connection(nodes.address, nodes.port((leader(nodes) + 1) % 3, 3))
-        for first in range(0, WAITING, 1000):
-            jobs = [word for job in range(first, first + 1000) for word in (f"wait-{job}", JOB)]
-            assert node.ask("HSET", "unacked", *jobs) == b":1000\r\n"
-        load, begun = Load(nodes), time.monotonic()
+def test_unacked(nodes: Nodes) -> None:
+    nodes.start_all()
+    node = Connection(nodes.address, nodes.port((leader(nodes) + 1) % 3, 3))
+    for first in range(0, WAITING, 1000):
+        jobs = [word for job in range(first, first + 1000) for word in (f"wait-{job}", JOB)]
+        assert node.ask("HSET", "unacked", *jobs) == b":1000\r\n"
+    load, begun = Load(nodes), time.monotonic()
+    for thread in load.threads:
+        thread.start()
+    try:
+        failures, took = 0, []
+        for job in range(STOPPED):
+            time.sleep(max(0, begun + job * SECONDS / STOPPED - time.monotonic()))
+            at = time.monotonic()
+            failures += put_back(node, f"wait-{job}")
+            took.append(time.monotonic() - at)
+    finally:
+        load.end.set()
         for thread in load.threads:
-            thread.start()
-        try:
-            failures, took = 0, []
-            for job in range(STOPPED):
-                time.sleep(max(0, begun + job * SECONDS / STOPPED - time.monotonic()))
-                at = time.monotonic()
-                failures += put_back(node, f"wait-{job}")
-                took.append(time.monotonic() - at)
-        finally:
-            load.end.set()
-            for thread in load.threads:
-                thread.join()
-        rate = load.done / (time.monotonic() - begun)
-        assert node.ask("HLEN", "unacked") == b":%d\r\n" % (WAITING - STOPPED)
-        assert node.ask("LLEN", "celery") == b":%d\r\n" % STOPPED
-        median, most = 1000 * sorted(took)[STOPPED // 2], 1000 * max(took)
-        print(
-            f"unacked: {rate:.0f} jobs per second with {WAITING} unacknowledged ones (the slowest "
-            f"in {load.slowest:.2f} s), while workers put {STOPPED} back in {median:.1f} ms each "
-            f"(the slowest in {most:.0f} ms), with {failures} attempts more"
-        )
-
-
-main()
+            thread.join()
+    rate = load.done / (time.monotonic() - begun)
+    assert node.ask("HLEN", "unacked") == b":%d\r\n" % (WAITING - STOPPED)
+    assert node.ask("LLEN", "celery") == b":%d\r\n" % STOPPED
+    median, most = 1000 * sorted(took)[STOPPED // 2], 1000 * max(took)
+    print(
+        f"unacked: {rate:.0f} jobs per second with {WAITING} unacknowledged ones (the slowest "
+        f"in {load.slowest:.2f} s), while workers put {STOPPED} back in {median:.1f} ms each "
+        f"(the slowest in {most:.0f} ms), with {failures} attempts more"
+    )

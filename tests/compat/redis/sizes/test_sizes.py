@@ -1,24 +1,17 @@
 """Large values, transactions and scripts of real libraries, on nodes without any set-up.
 
-    run.py sizes|drain COMMAND...
-
 `sizes` gives the nodes the chart's 512Mi. Django stores a page, Celery returns a result, and RQ
 enqueues its jobs, and the leader is killed in the middle of each write. The clients use another
 node, so nothing may fail. The libraries of balanced.py follow. Then BullMQ drains 50,000 jobs.
 `drain` drains 100,000 on nodes of 2Gi.
-
-The command is that of libraries/node/bullmq-drain.js.
 """
 
 import os
 import random
 import re
-import shutil
 import subprocess
 import sys
-import tempfile
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -31,9 +24,14 @@ from django.http import HttpResponse
 from redis import Redis
 
 import balanced
+import pytest
+from compat.redis.libraries.programs import in_node
+from harness import tools
 from harness.nodes import Nodes
 from harness.service import Service, leader
-from harness.timeouts import converges, eventually, run_test
+from harness.timeouts import converges, eventually
+
+pytestmark = [pytest.mark.lane("redis", "computing"), pytest.mark.idle, pytest.mark.optimized]
 
 HERE = Path(__file__).resolve().parent
 SIZE = 5_000_000  # bytes of the page and of the result
@@ -157,34 +155,20 @@ def behind_one_address(nodes: Nodes) -> None:
     address = f"redis://{nodes.address}:{Service(nodes).port}"
     balanced.registered_script(address)
     balanced.django_set_many(address)
-    if shutil.which("sidekiq"):  # Otherwise tests/compat/redis/run reports it as skipped.
+    if tools.optional(tools.system_program, "sidekiq", "ruby-sidekiq"):
         balanced.sidekiq_schedule(address)
 
 
-def main() -> None:
-    name, *drain = sys.argv[1:]
-    (memory, drained), begun = FORMS[name], time.monotonic()
-    with (
-        tempfile.TemporaryDirectory(prefix="larder-sizes-") as home,
-        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
-    ):
-        nodes.extra = {ordinal: {"MEMORY_LIMIT": f"{memory}Mi"} for ordinal in range(3)}
-        os.environ["REDIS_URL"] = url(nodes)
-        try:
-            nodes.start_all()
-            if name == "sizes":
-                django_page(nodes)
-                celery_result(nodes)
-                rq_jobs(nodes)
-                behind_one_address(nodes)
-            subprocess.run([*drain, str(drained)], timeout=PATIENCE, check=True)
-            within_memory(nodes)
-        except BaseException:
-            # The reason comes last, because a long output loses its beginning.
-            print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
-            raise
-    print(f"{name} took {time.monotonic() - begun:.0f} s")
-
-
-if __name__ == "__main__":
-    run_test(main)
+@pytest.mark.parametrize("name", ["sizes", pytest.param("drain", marks=pytest.mark.long)])
+def test_sizes(name: str, nodes: Nodes) -> None:
+    drain, (memory, drained) = in_node("bullmq-drain"), FORMS[name]
+    nodes.extra = {ordinal: {"MEMORY_LIMIT": f"{memory}Mi"} for ordinal in range(3)}
+    os.environ["REDIS_URL"] = url(nodes)
+    nodes.start_all()
+    if name == "sizes":
+        django_page(nodes)
+        celery_result(nodes)
+        rq_jobs(nodes)
+        behind_one_address(nodes)
+    subprocess.run([*drain, str(drained)], timeout=PATIENCE, check=True)
+    within_memory(nodes)

@@ -1,4 +1,4 @@
-//! The driver of the Rust client for scenarios.py. driver.py defines the protocol.
+//! The driver of the Rust client for test_scenarios.py. driver.py defines the protocol.
 
 mod background;
 mod calls;

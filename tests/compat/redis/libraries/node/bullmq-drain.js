@@ -1,4 +1,4 @@
-// BullMQ: `drain()` deletes as many jobs as the argument says, in one script. For sizes/run.py.
+// BullMQ: `drain()` deletes as many jobs as the argument says, in one script. For ../../sizes.
 import assert from 'node:assert/strict'
 import { Queue } from 'bullmq'
 import Redis from 'ioredis'

@@ -1,0 +1,34 @@
+"""The sizes of the short and the long form of the tests with Redis clients.
+
+The lane `computing` keeps a CPU busy. The lanes `queues` and `others` mostly wait.
+"""
+
+import os
+import random
+
+import pytest
+
+SHORT = {
+    "REDIS_SEQUENCES": "80",
+    "REDIS_SPREAD_SEQUENCES": "20",
+    "REDIS_QUEUE_ROUNDS": "2",
+    "REDIS_CHANGE_ROUNDS": "1",
+    "REDIS_IMPORT_KEYS": "12000",
+}
+LONG = {
+    "REDIS_IMPORT_KEYS": "1000000",
+    "REDIS_THRESHOLD_SEEDS": " ".join(map(str, [0, *random.sample(range(1, 32768), 3)])),
+    "REDIS_THRESHOLD_NODES": "3",
+    "REDIS_THRESHOLD_SEQUENCES": "24",
+}
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """The modules read these environment variables when they are imported. The caller's prevail."""
+    for name, value in (LONG if config.option.long else SHORT).items():
+        os.environ.setdefault(name, value)
+
+
+@pytest.fixture(autouse=True)
+def installed_redis(redis_server: str) -> None:
+    """The tests start `redis-server` and `redis-cli` from the PATH."""
