@@ -176,12 +176,12 @@ static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
     let folder = crate::paths::scratch_dir();
     let (library, new) =
         (folder.join("machine.so"), folder.join(format!("machine-{}.so", std::process::id())));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/machine.c");
+    let source = crate::repository().join("tests/harness/machine.c");
     let compiled = Command::new("cc")
         .args(["-std=gnu23", "-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"])
-        .args([new.as_os_str(), source.as_ref()])
+        .args([&new, &source])
         .status();
-    assert!(compiled.unwrap().success(), "cc could not compile {source}");
+    assert!(compiled.unwrap().success(), "cc could not compile {source:?}");
     fs::rename(&new, &library).unwrap();
     library
 });

@@ -3,13 +3,28 @@
 //! Cargo passes these paths only to the test binaries. So this crate derives them from the path of
 //! the running one, which is `TARGET/PROFILE/build/PACKAGE/HASH/out/NAME`.
 
-use std::{env, fs, path::PathBuf};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
 
 /// Names a release build that replaces the binary of the test profile.
 const BINARY_VARIABLE: &str = "LARDER_BIN";
 
 fn profile_dir() -> PathBuf {
     env::current_exe().unwrap().ancestors().nth(5).unwrap().to_owned()
+}
+
+/// The root of the clone in which the test runs. A path from compile time would make each clone
+/// compile all tests again.
+pub fn repository() -> &'static Path {
+    static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
+        let here = env::current_dir().unwrap();
+        let root = here.ancestors().find(|dir| dir.join("tests/harness").is_dir());
+        root.expect("a test runs in a directory of the repository").to_owned()
+    });
+    &ROOT
 }
 
 /// The `larder` binary.

@@ -514,7 +514,7 @@ fn collect(dir: &Path, root: &Path, wanted: fn(&Path) -> bool, found: &mut Vec<S
 }
 
 fn files_of(folder: &str, wanted: fn(&Path) -> bool) -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = crate::harness::repository();
     let mut found = Vec::new();
     collect(&root.join(folder), root, wanted, &mut found);
     assert!(!found.is_empty(), "no file to check in {folder}");
@@ -609,7 +609,7 @@ fn no_test_sleeps() {
 /// The files that a page names but that do not exist, and the functions that are not in the file
 /// named behind them, as in "`set` (`src/api/grpc/cache.rs`)".
 fn missing_code(page: &Source) -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = crate::harness::repository();
     let text = page.text.split_whitespace().collect::<Vec<_>>().join(" ");
     let pieces: Vec<&str> = text.split('`').collect();
     let mut wrong = Vec::new();

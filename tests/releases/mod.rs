@@ -40,7 +40,7 @@ fn built(folder: &Path) -> PathBuf {
     // Two builds of one release would remove each other's files.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/build");
+    let script = harness::repository().join("tests/releases/build");
     let built = Command::new(script).arg(folder.file_name().unwrap()).output().unwrap();
     assert!(built.status.success(), "{}", said(&built));
     String::from_utf8(built.stdout).unwrap().trim_end().into()
@@ -48,7 +48,7 @@ fn built(folder: &Path) -> PathBuf {
 
 /// The folders of all releases.
 fn releases() -> Vec<PathBuf> {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
+    let here = harness::repository().join("tests/releases");
     let entries = fs::read_dir(here).unwrap().map(|entry| entry.unwrap().path());
     let releases: Vec<_> = entries.filter(|path| path.join("facts").exists()).collect();
     assert!(!releases.is_empty(), "no release has data");

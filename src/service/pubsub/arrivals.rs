@@ -55,7 +55,7 @@ pub(super) struct Arrivals {
     /// Held while a call is delivered.
     delivering: Arc<Mutex<()>>,
     admitted: parking_lot::Mutex<HighWaterMarks>,
-    /// The last admitted messages of this shard's leader. They are added while `admitted` is locked.
+    /// The last admitted messages of this shard's leader. They are added under `admitted`.
     pub(super) recent: Recent,
     /// By source: the last message that is in the inboxes of its subscribers, and since when.
     delivered: watch::Sender<BTreeMap<u64, (Position, Instant)>>,

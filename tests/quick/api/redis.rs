@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeSet,
     fs,
-    path::Path,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
@@ -184,7 +183,7 @@ async fn the_check_of_the_route_finds_the_fallback() {
 
 #[tokio::test]
 async fn replies_are_those_of_the_scripts() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/quick/api/redis");
+    let folder = crate::harness::repository().join("tests/quick/api/redis");
     let mut count = 0;
     for file in fs::read_dir(folder).unwrap() {
         let path = file.unwrap().path();
@@ -366,7 +365,7 @@ async fn what_is_no_command_ends_the_connection() {
 /// The table of commands in the documentation is that of the code.
 #[test]
 fn the_documentation_has_all_commands() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/redis-commands.md");
+    let page = crate::harness::repository().join("docs/redis-commands.md");
     let table = documentation();
     let text = fs::read_to_string(&page).unwrap();
     assert!(text.contains(&table), "{} must have this table:\n{table}", page.display());

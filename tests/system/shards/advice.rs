@@ -3,11 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use super::{resp::Redis, support::*};
-use crate::harness::{Installation, larder};
+use crate::harness::{Installation, larder, repository};
 
 fn files_below(path: PathBuf, found: &mut Vec<PathBuf>) {
     if path.is_dir() {
@@ -19,7 +19,7 @@ fn files_below(path: PathBuf, found: &mut Vec<PathBuf>) {
 
 /// The words after each `larder` in the product's texts, with a file that has them.
 fn mentions() -> BTreeMap<Vec<String>, PathBuf> {
-    let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
+    let (root, mut files) = (repository(), Vec::new());
     for place in ["src", "crates", "clients/rust/src", "docs", "charts", "README.md"] {
         files_below(root.join(place), &mut files);
     }
