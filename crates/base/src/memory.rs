@@ -279,13 +279,14 @@ pub fn must_wait() -> bool {
     is_retained() && is_short()
 }
 
-/// Returns free pages to the system if the process is near its limit. Comes before each log entry.
+/// Returns free pages to the system if the process is near its limit, or will be with the
+/// [promised](promise) bytes. Comes before each log entry, and each section of a new state.
 ///
 /// New values cannot reuse the pages of values of another size, and apply can replace the data
 /// faster than the allocator returns pages by itself.
 pub fn return_free_pages() {
     if let Some(Process { marks, meter, .. }) = PROCESS.get()
-        && meter.resident() > marks.used
+        && meter.resident() + promised() > marks.used
         && meter.usage().spare > TRIM_BYTES
     {
         free_pages::purge();

@@ -680,6 +680,7 @@ fn unload_and_decode(shared: &SharedState, file: &SnapshotFile) -> io::Result<Ma
     shared.release(released);
     garbage.free(&mut || {});
     decode_snapshot(file, SnapshotDecoder::new(), |decoder| {
+        memory::return_free_pages();
         // A snapshot or a backup of the old state may still be in progress.
         while memory::must_wait() {
             std::thread::sleep(memory::POLL);
@@ -893,7 +894,7 @@ pub(crate) fn write_sections(
 ) -> io::Result<SnapshotFile> {
     let mut writer = snapshots.begin(head).map_err(failed)?;
     for section in sections {
-        writer.write_section(&section).map_err(failed)?;
+        writer.write_section(section).map_err(failed)?;
     }
     writer.finish().map_err(failed)
 }

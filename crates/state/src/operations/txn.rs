@@ -664,9 +664,16 @@ fn get_counts(reader: &mut Reader) -> Result<[usize; 3], DecodeError> {
     ])
 }
 
+/// A count that the input claims reserves at most so many operations for each one that is decoded.
+const BRANCH_GROWTH: usize = 16;
+
 fn get_branch(reader: &mut Reader, count: usize) -> Result<Vec<TxnOperation>, DecodeError> {
     let mut operations = Vec::with_capacity(count.min(MAX_TXN_OPERATIONS));
-    for _ in 0..count {
+    for decoded in 0..count {
+        // Doubling would hold most of a long branch twice while it is copied.
+        if decoded == operations.capacity() {
+            operations.reserve_exact((count - decoded).min(BRANCH_GROWTH * decoded));
+        }
         operations.push(get_txn_operation(reader)?);
     }
     Ok(operations)

@@ -112,13 +112,16 @@ pub(super) fn decode_header(path: &Path, bytes: &[u8]) -> Result<SnapshotMeta, S
 
 /// Encodes a block of sections, each with its length in front.
 pub(super) fn encode_block(uncompressed: &[u8]) -> Vec<u8> {
-    let compressed = lz4_flex::block::compress(uncompressed);
-    let mut out = Vec::with_capacity(BLOCK_HEADER + compressed.len());
-    out.extend_from_slice(&(compressed.len() as u32).to_be_bytes());
-    out.extend_from_slice(&(uncompressed.len() as u32).to_be_bytes());
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(&out), &compressed);
-    out.extend_from_slice(&checksum.to_be_bytes());
-    out.extend_from_slice(&compressed);
+    let most = lz4_flex::block::get_maximum_output_size(uncompressed.len());
+    let mut out = vec![0; BLOCK_HEADER + most];
+    let (header, body) = out.split_at_mut(BLOCK_HEADER);
+    let length =
+        lz4_flex::block::compress_into(uncompressed, body).expect("the largest output fits");
+    header[..4].copy_from_slice(&(length as u32).to_be_bytes());
+    header[4..8].copy_from_slice(&(uncompressed.len() as u32).to_be_bytes());
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&header[..8]), &body[..length]);
+    header[8..].copy_from_slice(&checksum.to_be_bytes());
+    out.truncate(BLOCK_HEADER + length);
     out
 }
 

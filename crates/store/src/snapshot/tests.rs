@@ -168,7 +168,7 @@ fn another_incarnation_and_too_large_parts_are_refused() {
     assert!(matches!(snapshots.begin(large), Err(StoreError::TooLarge(_))));
     let mut writer = snapshots.begin(meta(1)).unwrap();
     assert!(matches!(
-        writer.write_section(&vec![0; MAX_SECTION_BYTES + 1]),
+        writer.write_section(vec![0; MAX_SECTION_BYTES + 1]),
         Err(StoreError::TooLarge(_))
     ));
     writer.finish().unwrap();

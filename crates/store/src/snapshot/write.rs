@@ -61,11 +61,13 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Adds a section of at most [`MAX_SECTION_BYTES`].
+    /// Adds a section of at most [`MAX_SECTION_BYTES`]. A large section that is passed by value is
+    /// in memory at most twice: a full node has no room for more copies.
     ///
     /// # Errors
     /// The section is too large. I/O errors.
-    pub fn write_section(&mut self, section: &[u8]) -> Result<(), StoreError> {
+    pub fn write_section(&mut self, owner: impl AsRef<[u8]>) -> Result<(), StoreError> {
+        let section = owner.as_ref();
         if section.len() > MAX_SECTION_BYTES {
             let text =
                 format!("a section has {} bytes; the limit is {MAX_SECTION_BYTES}", section.len());
@@ -74,8 +76,13 @@ impl SnapshotWriter {
         if BLOCK_TARGET.reached_if(self.gathered.len() + 4 + section.len() > BLOCK_TARGET.get()) {
             self.flush_block()?;
         }
+        self.gathered.reserve(4 + section.len());
         self.gathered.extend_from_slice(&(section.len() as u32).to_be_bytes());
         self.gathered.extend_from_slice(section);
+        drop(owner);
+        if BLOCK_TARGET.reached_if(self.gathered.len() > BLOCK_TARGET.get()) {
+            self.flush_block()?;
+        }
         Ok(())
     }
 
