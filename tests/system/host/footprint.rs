@@ -47,7 +47,8 @@ pub async fn files_in_ram_count_and_the_page_cache_does_not() {
 /// Waits until each of many connections takes at most so many bytes.
 async fn assert_idle_bytes<T>(most: u64, connect: impl AsyncFn(&Node) -> T) {
     const FIRST: u64 = 200;
-    const MORE: u64 = 3000;
+    /// The resident memory varies by about 300 KB for other reasons.
+    const MORE: u64 = 7500;
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let cluster = Cluster::start(&ONE_NODE).await;
