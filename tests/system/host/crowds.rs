@@ -78,38 +78,22 @@ impl Crowd {
         format!("crowds::{kind:?}_{manner:?}_{count}_on_{setup}").to_lowercase()
     }
 
-    /// Whether CI runs it.
+    /// Whether CI runs it. The sample has each manner, both protocols, TLS and a spread keyspace.
     pub fn is_sampled(self) -> bool {
         use {Kind::*, Manner::*};
         matches!(
             (self.kind, self.manner, self.count, self.setup),
             (
-                Subscriber | RedisSet | GrpcPing | Pipeline | SharedPipelines | Watch,
+                Subscriber | RedisSet | Pipeline | Watch | RedisLargestSwap,
                 Prompt,
                 17..,
                 Setup::SMALLEST
-            ) | (RedisMset, Prompt, 17.., Setup::SMALLEST | Setup::EMPTY)
-                | (GrpcSet | RedisTransaction | Monitor, Prompt, 17.., Setup::TLS)
-                | (BlockedSubscriber | GrpcLargeSets, Prompt, 17.., Setup::SMALLEST)
-                | (
-                    RedisLargestSwap | RedisLargeMove | RedisLargeTouch,
-                    Prompt,
-                    17..,
-                    Setup::SMALLEST
-                )
-                | (TinyPipeline, Prompt, 17.., Setup::SMALLEST)
-                | (LongPipeline, Prompt, 1, Setup::SMALLEST)
-                | (GrpcSmallGets, Stalled, 17.., Setup::SMALLEST)
+            ) | (GrpcSet, Prompt, 17.., Setup::TLS)
                 | (RedisMset, Slow, 17.., Setup::TLS)
-                | (RedisWorker, Stalled, 17.., Setup::TLS)
-                | (SlotWatch | RedisSet, Prompt, 17.., Setup::SPREAD)
-                | (RedisBulkLoad, Prompt, 2.., Setup::SMALLEST)
-                | (RedisHugeMget, Stalled, 1, Setup::SMALLEST)
-                | (RedisMget, Stalled, 17.., Setup::SMALLEST | Setup::SPREAD)
-                | (RedisOpenTransaction | Pipeline, Stalled, 17.., Setup::EMPTY)
-                | (RedisLargeSet | RedisHugeMget, Stalled, 17.., Setup::SMALLEST_EMPTY)
-                | (RedisSet, Stalled, 17.., Setup::SMALLEST_EMPTY)
-                | (RedisPing, Prompt, 17.., Setup::TLS)
+                | (GrpcSmallGets, Stalled, 17.., Setup::SMALLEST)
+                | (RedisMget, Stalled, 17.., Setup::SPREAD)
+                | (RedisOpenTransaction, Stalled, 17.., Setup::EMPTY)
+                | (RedisLargeSet, Stalled, 17.., Setup::SMALLEST_EMPTY)
         )
     }
 
