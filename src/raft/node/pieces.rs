@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::{
+    sync::MutexGuard,
     task::spawn_blocking,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, error::Elapsed, sleep, timeout_at},
 };
 
 use crate::{
@@ -85,6 +86,21 @@ impl Node {
             })
     }
 
+    /// Waits until this leader may decode a forwarded command. A large one takes about twice its
+    /// bytes then, for which there is no room while another one is applied.
+    pub(crate) async fn turn_to_decode(
+        &self,
+        command: &Bytes,
+        deadline: Instant,
+    ) -> Result<Option<MutexGuard<'_, ()>>> {
+        if command.len() <= USUAL_WHOLE_BYTES {
+            return Ok(None);
+        }
+        let turn = timeout_at(deadline, self.turn_of_pieces.lock()).await.map_err(still_waiting)?;
+        memory::return_free_pages();
+        Ok(Some(turn))
+    }
+
     /// As [`Self::propose`], for a command that needs pieces or evictions first. Only the last step
     /// can have an unknown outcome.
     pub(crate) async fn propose_in_steps(
@@ -101,9 +117,7 @@ impl Node {
             }
             self.turn_of_pieces.lock().await
         };
-        let late =
-            |_| Error::DeadlineExceeded("the large write was still waiting for its turn".into());
-        let _turn = timeout_at(deadline, turn).await.map_err(late)?;
+        let _turn = timeout_at(deadline, turn).await.map_err(still_waiting)?;
         wait_for_memory_in_turn(cost.memory, cost, deadline).await?;
         let plan = self.plan_eviction(&command, cost).await;
         // The last step: the command itself, or the `Assemble` that applies its pieces.
@@ -175,6 +189,10 @@ impl Node {
         let steps = self.cost_of(&decoded(&step)?).steps;
         self.proposer.propose(step, steps, Priority::Client, deadline).await
     }
+}
+
+fn still_waiting(_: Elapsed) -> Error {
+    Error::DeadlineExceeded("the large write was still waiting for its turn".into())
 }
 
 pub(crate) fn decoded(command: &Bytes) -> Result<Command> {

@@ -238,6 +238,7 @@ impl peer_server::Peer for PeerService {
         let traced = request.traceparents.into_iter().map(Parents::of_traceparent);
         let commands = request.commands.into_iter().zip(traced.chain(repeat(Parents::default())));
         let proposals = commands.map(|(command, parents)| async move {
+            let turn = node.turn_to_decode(&command, deadline.due).await?;
             // Every node must be able to read the log, so a member's command is checked like a
             // client's.
             let decoded = state::codec::decode_command(command.clone())
@@ -251,7 +252,7 @@ impl peer_server::Peer for PeerService {
             }
             let most_bytes = decoded.operation.answer_limit().max(state::MAX_VALUE_BYTES);
             let cost = node.cost_of(&decoded);
-            drop(decoded);
+            drop((decoded, turn));
             let applied = parents.scope(node.propose(command, &cost, deadline)).await?;
             // The sender applies the command too, so it need not get a copy of large values.
             match applied.outcome.value_bytes() > most_bytes {
