@@ -29,7 +29,6 @@ ROOT = Path(__file__).parents[3]
 BINARY = Path()
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 UNIT = ROOT / "packages/larder.service"
-IS_LONG = False
 # How long anything may take.
 PATIENCE = 60
 # The client's machine, which also runs HAProxy, and the nodes.
@@ -429,21 +428,12 @@ def one_name_for_all_nodes_finds_one_that_runs(cluster: Cluster) -> None:
 
 
 def the_load_for_which_releases_are_compiled_runs(cluster: Cluster) -> None:
-    load = ROOT / "packages/load"
-    if not IS_LONG:
-        # Every command, but few rounds of each loop.
-        text, loops = re.subn(r"in \{1\.\.\d+\}", "in {1..20}", load.read_text())
-        text, copies = re.subn("for _ in 1 2 3;", "for _ in 1;", text)
-        assert loops and copies, "packages/load has other loops now; shorten them here"
-        load = cluster.folder / "load"
-        load.write_text(text)
-        load.chmod(0o755)
     # A fixed amount of work, which shares the CPU with other tests.
-    run(load, BINARY, timeout=6 * PATIENCE)
+    run(ROOT / "packages/load", BINARY, timeout=6 * PATIENCE)
 
 
 ALONE = [
-    the_same_binary_gives_the_same_packages,
+    pytest.param(the_same_binary_gives_the_same_packages, marks=pytest.mark.long),
     a_kept_disk_belongs_to_the_new_user,
     no_upgrade_restarts_the_service,
     an_upgrade_keeps_the_settings_and_a_purge_keeps_the_data,
@@ -457,7 +447,7 @@ TOGETHER = [
     haproxy_starts_without_a_node_that_has_no_name,
     haproxy_sends_clients_only_to_ready_nodes,
     one_name_for_all_nodes_finds_one_that_runs,
-    the_load_for_which_releases_are_compiled_runs,
+    pytest.param(the_load_for_which_releases_are_compiled_runs, marks=pytest.mark.long),
 ]
 
 
@@ -477,10 +467,10 @@ pytestmark = pytest.mark.lane("packages", command=in_namespaces)
 
 
 @pytest.fixture(scope="module", autouse=True)
-def settings(is_long):
-    global BINARY, IS_LONG
+def settings():
+    global BINARY
     assert os.getpid() == 1, "these tests mount over /run, so they need their own namespaces"
-    BINARY, IS_LONG = Path(os.environ["LARDER_BIN"]), is_long
+    BINARY = Path(os.environ["LARDER_BIN"])
     for variable in [name for name in os.environ if name.startswith("LARDER_")]:
         del os.environ[variable]
 

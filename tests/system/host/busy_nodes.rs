@@ -57,6 +57,11 @@ impl Load {
         Self::ManyPatterns,
     ];
 
+    /// Whether CI has this load. The long run has all.
+    pub fn is_sampled(self) -> bool {
+        matches!(self, Self::BusyConnections | Self::LargeValues | Self::LongScripts)
+    }
+
     fn clients(self) -> usize {
         match self {
             Self::BusyConnections => 5000,

@@ -106,15 +106,15 @@ fn main() -> ExitCode {
         }),
     ];
     let quota = cgroup::Group::with_half_a_core().err();
-    for load in busy_nodes::Load::ALL {
+    let wants_all = arguments.include_ignored;
+    for load in busy_nodes::Load::ALL.into_iter().filter(|load| wants_all || load.is_sampled()) {
         let name = format!("busy_nodes::no_election_on_half_a_core::{load:?}");
         trials.push(trial(&name, &quota, move || block_on(load.causes_no_election())));
     }
-    trials.push(trial("busy_nodes::only_load_brings_in_other_threads", &None, || {
-        block_on(busy_nodes::only_load_brings_in_other_threads())
-    }));
-    let wants_all = arguments.include_ignored;
     if wants_all {
+        trials.push(trial("busy_nodes::only_load_brings_in_other_threads", &None, || {
+            block_on(busy_nodes::only_load_brings_in_other_threads())
+        }));
         trials.push(trial("long::full_memory_of_small_values", &None, || {
             block_on(full_memory::snapshots_scans_a_backup_and_an_install(100))
         }));

@@ -28,6 +28,7 @@ def tested(fleet: Fleet) -> None:
     "example-one-node",
     "one node, `helm test`, its pod is deleted; then three nodes by `replicas`",
     alone=True,
+    again=True,
     values=lambda run: [arguments(run, "one-node"), arguments(run, "one-node", "replicas=3")],
 )
 def one_node(run: Run) -> None:
@@ -47,6 +48,7 @@ def one_node(run: Run) -> None:
     "example-ephemeral",
     "three nodes without disks, `helm test`; a pod is deleted: a new member takes its name",
     alone=True,
+    again=True,
     values=lambda run: [arguments(run, "ephemeral")],
 )
 def ephemeral(run: Run) -> None:
@@ -65,6 +67,7 @@ def ephemeral(run: Run) -> None:
     "example-bare-metal",
     "clients outside of Kubernetes use a port of every machine, `helm test`",
     alone=True,
+    again=True,
     values=lambda run: [arguments(run, "bare-metal-clients")],
 )
 def bare_metal(run: Run) -> None:

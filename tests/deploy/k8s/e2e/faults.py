@@ -199,6 +199,7 @@ def cut_one_from_another(run: Run) -> None:
     "dns-down",
     "all pods are replaced while DNS is down; they wait and form a cluster once it is back",
     nodes=True,
+    again=True,
 )
 def dns_down(run: Run) -> None:
     fleet = run.fleet
