@@ -49,7 +49,6 @@ pub use monitoring::events;
 pub use node::maintenance;
 
 pub use crate::context::{Ctx, RoleId};
-pub use crate::raft::is_disk_full;
 pub use crate::raft::{
     AnswerRedis, Member, NumberedTxn, RaftStatus, Recovered, Role, RunTxns, Tail, TxnResult,
 };

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use larder::api::grpc::Limits;
+use larder::{api::grpc::Limits, error::Error};
 use socket2::SockRef;
 use tokio::{
     task::yield_now,
@@ -130,6 +130,28 @@ async fn a_pop_goes_back_if_its_client_has_given_up() {
             assert!(begun.elapsed() < PATIENCE / 6, "{pop}: {found}");
             found = other.reply(READ).await;
         }
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_pop_goes_back_after_each_refusal_that_may_pass() {
+    for refusal in [
+        Error::no_memory(1 << 20),
+        Error::Unavailable("no quorum".into()),
+        Error::DeadlineExceeded("still waiting".into()),
+    ] {
+        let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
+        // The push, the pop, and the first attempt to put the job back.
+        server.cache.script([None, None, Some(refusal.clone())]);
+        let (_worker, mut other) = pop_and_close(&server, "LPOP list", LONG, Shutdown::Write).await;
+        let begun = Instant::now();
+        while other.reply("LLEN list").await != ":3\r\n" {
+            assert!(begun.elapsed() < PATIENCE / 6, "the job is lost after: {refusal}");
+        }
+        let calls = server.cache.calls.lock().unwrap().clone();
+        let attempts = calls.iter().filter(|(_, ctx)| ctx.puts_back).count();
+        assert_eq!(attempts, 2, "{refusal}");
         server.stop().await;
     }
 }

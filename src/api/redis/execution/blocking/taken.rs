@@ -15,15 +15,15 @@ use super::guards::Guards;
 use crate::{
     api::redis::node::{Node, messages::tracking::WrittenKey},
     error::{Error, Rejection, Result},
-    service::{Ctx, KeyspaceName, Write, is_disk_full, outcomes::typed},
+    service::{Ctx, KeyspaceName, Write, outcomes::typed},
     state::{
         ANY_ELEMENT_ROOM, CollectionResult, Edit, End, Operation, Outcome, ScoreRule, Take,
         ValueType,
     },
 };
 
-/// The pause between two attempts to put elements back while disks are full.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two attempts to put elements back after a refusal.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Elements on their way to a client. If this is dropped before they arrive, they go back.
 pub(crate) struct Taken {
@@ -154,21 +154,22 @@ impl Writer {
         // A full disk accepts a pop, but no push. The connection does not wait for disk space.
         tokio::spawn(async move {
             while !self.try_put_back(&operation).await {
-                sleep(FULL_DISK_PAUSE).await;
+                sleep(RETRY_PAUSE).await;
             }
         });
     }
 
-    /// Returns false if the write must be repeated because disks are full, or no leader took it.
+    /// Returns false if the write must be repeated, because it had no effect and may succeed later.
     async fn try_put_back(&self, operation: &Operation) -> bool {
         let ctx = Ctx { puts_back: true, pops: true, ..Ctx::default() };
         if let Err(error) = self.write(operation.clone(), &Guards::default(), ctx).await {
-            if is_disk_full(&error)
-                || matches!(
-                    error,
-                    Error::NotLeader { .. } | Error::Unavailable(_) | Error::DeadlineExceeded(_)
-                )
-            {
+            if matches!(
+                error,
+                Error::NotLeader { .. }
+                    | Error::Unavailable(_)
+                    | Error::DeadlineExceeded(_)
+                    | Error::ResourceExhausted(_)
+            ) {
                 return false;
             }
             tracing::warn!(%error, "an element was taken for a client that has gone, and is lost");
