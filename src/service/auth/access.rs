@@ -115,7 +115,8 @@ impl CredentialLifetime {
         match self.until {
             Some(until) => tokio::select! {
                 () = self.gone.wait() => {}
-                () = sleep_until(until) => {}
+                // Boxed, so that idle connections without an expiry do not keep its size.
+                () = Box::pin(sleep_until(until)) => {}
             },
             None => self.gone.wait().await,
         }
