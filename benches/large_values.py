@@ -177,7 +177,8 @@ def main() -> None:
         compare("GET", gets)
         longest = small_waits(port)
         median = statistics.median(longest)
-        print(f"longest small SET meanwhile: median {median:.0f} ms, most {max(longest):.0f} ms")
+        label = "slowest small SET during a large one"
+        print(f"{label}: median {median:.0f} ms, maximum {max(longest):.0f} ms")
 
 
 if __name__ == "__main__":

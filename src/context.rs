@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::planted::{self, Bug};
 
-/// No attempt of a write begins with less time left, or with less than a fifth of its request's.
-/// Its outcome would stay unknown, and so would a refusal that arrives too late.
+/// An attempt of a write needs this much time left, or a fifth of its request's timeout if that is
+/// less. Otherwise its outcome would stay unknown, and so would a refusal that arrives too late.
 const COMMIT_TIME: Duration = Duration::from_millis(400);
 /// How long the client of a pop that was sent waits for its outcome.
 pub const POP_TIMEOUT: Duration = Duration::from_secs(60);

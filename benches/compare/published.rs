@@ -88,8 +88,8 @@ fn conditions(outcome: &Outcome) -> Result<String> {
     let mut drifts: Vec<_> = outcome.rows.iter().flat_map(lines).map(|it| 100.0 * it).collect();
     drifts.sort_by(f64::total_cmp);
     if let Some((median, most)) = ratio::median(&drifts).zip(drifts.last()) {
-        let about = "a line's ops/s in the two halves of the run differ by";
-        writeln!(text, "- {about} {median:.0} % (median), and at most by {most:.0} %")?;
+        let about = "drift: a system's throughput differs between the two halves of the run by";
+        writeln!(text, "- {about} {median:.0} % in the\n  median row, and by {most:.0} % at most")?;
     }
     Ok(text)
 }
@@ -177,9 +177,9 @@ fn summary(rates: &[&Entry]) -> String {
         "\
 {}
 
-Web sessions, rate limits, locks and job queues reach {} times the throughput of Valkey,
-and {} times that of Redis. With {} ms between the nodes, they reach {} times
-that of Valkey.",
+In workloads of web sessions, rate limits, locks and job queues, Larder reaches {} times
+the throughput of Valkey, and {} times that of Redis. With a round trip of {} ms between
+the nodes, Larder reaches {} times the throughput of Valkey.",
         lines.join("\n"),
         range(System::Valkey, false),
         range(System::Memory, false),

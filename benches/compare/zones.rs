@@ -82,7 +82,7 @@ pub(crate) async fn measure(
         lanes.push(Lane::open(running, request).await?);
     }
 
-    let slices = format!("{} of {} s for each line", pace.rounds, pace.slice.as_secs_f64());
+    let slices = format!("{} of {} s for each row", pace.rounds, pace.slice.as_secs_f64());
     eprintln!("zones, round trip: {round_trip:?}, slices: {slices}");
     for round in 0..pace.rounds {
         for lane in &mut lanes {

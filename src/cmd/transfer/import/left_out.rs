@@ -82,7 +82,7 @@ impl LeftOut {
         if self.libraries > 0 {
             lines.push(format!(
                 "left out: the function libraries of the source ({}); copy them with FUNCTION DUMP \
-                 and FUNCTION RESTORE, as docs/redis.md shows",
+                 and FUNCTION RESTORE, as docs/migrating.md shows",
                 self.libraries
             ));
         }
