@@ -180,8 +180,24 @@ struct Process {
     holds: Holds,
     /// For how many microseconds writes have waited.
     waited_us: AtomicU64,
-    /// The bytes of the last [`promise`], and when it expires.
-    promised: Mutex<Option<(u64, Instant)>>,
+    /// The last [`promise`].
+    promised: Mutex<Option<Promise>>,
+}
+
+/// Memory that is reserved for a large write.
+#[derive(Debug, Clone, Copy)]
+struct Promise {
+    bytes: u64,
+    expires: Instant,
+    /// Whether the bytes were in use when they were promised. That is measured only once, because
+    /// the write itself takes them later.
+    is_uncovered: bool,
+}
+
+impl Promise {
+    fn present() -> Option<Self> {
+        (*PROCESS.get()?.promised.lock()).filter(|promise| Instant::now() < promise.expires)
+    }
 }
 
 static PROCESS: OnceLock<Process> = OnceLock::new();
@@ -252,14 +268,31 @@ pub fn unpromised_room() -> u64 {
 /// earlier one, and expires unless it is renewed.
 pub fn promise(bytes: u64) {
     if let Some(process) = PROCESS.get() {
-        *process.promised.lock() = Some((bytes, Instant::now() + PROMISE_TTL));
+        let is_uncovered = bytes > 0 && !has_room_for(bytes) && {
+            // `return_free_pages` gives these pages back before the next entry.
+            let Usage { resident, spare, .. } = process.meter.usage();
+            let returned = if spare > TRIM_BYTES { spare } else { 0 };
+            !process.marks.has_room_for(resident.saturating_sub(returned), bytes)
+        };
+        let expires = Instant::now() + PROMISE_TTL;
+        *process.promised.lock() = Some(Promise { bytes, expires, is_uncovered });
     }
 }
 
 /// The bytes of the present [`promise`].
 pub fn promised() -> u64 {
-    let promise = PROCESS.get().and_then(|process| *process.promised.lock());
-    promise.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes)
+    Promise::present().map_or(0, |promise| promise.bytes)
+}
+
+/// Waits until a [`promise`] is made for which too little memory is free. Requests that hold much
+/// memory, and can still be refused, must then give way.
+pub async fn uncovered_promise() {
+    if PROCESS.get().is_none() {
+        return pending().await;
+    }
+    while !Promise::present().is_some_and(|promise| promise.is_uncovered) {
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 /// Counts bytes that the state has replaced or removed, and that holds may retain.

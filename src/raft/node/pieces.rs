@@ -10,7 +10,7 @@
 //! A follower cannot refuse to apply a write. So each piece says about how much memory the command
 //! will take, and every node keeps that much from the long requests of its own clients. A command
 //! with tens of thousands of operations is cut for this reason, even if it would fit into one
-//! entry.
+//! entry. If a node's clients have that memory already, their waiting commands are refused.
 
 use std::time::Duration;
 
@@ -69,6 +69,21 @@ pub async fn wait_for_memory_in_turn(bytes: usize, cost: &Cost, deadline: Instan
     timeout_at(end, wait_for_memory(bytes as u64)).await.map_err(|_| Error::no_memory(bytes))
 }
 
+/// Awaits the turn or the memory of a command with this cost. Very many operations hold much memory
+/// meanwhile, so such a command gives way to one whose pieces have begun to arrive.
+///
+/// # Errors
+/// `ResourceExhausted` if the command has given way, and those of `wait`.
+pub async fn giving_way<T>(cost: &Cost, wait: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        ended = wait => ended,
+        () = memory::uncovered_promise(), if cost.steps > MANY_STEPS => {
+            Err(Error::no_memory(cost.memory))
+        }
+    }
+}
+
 impl Node {
     /// Whether this encoded command must come in pieces.
     pub(crate) fn needs_pieces(&self, command: &Bytes, cost: &Cost) -> bool {
@@ -117,12 +132,17 @@ impl Node {
             }
             self.turn_of_pieces.lock().await
         };
-        let _turn = timeout_at(deadline, turn).await.map_err(still_waiting)?;
+        let turn = async { timeout_at(deadline, turn).await.map_err(still_waiting) };
+        let _turn = giving_way(cost, turn).await?;
         wait_for_memory_in_turn(cost.memory, cost, deadline).await?;
+        let is_cut = self.needs_pieces(&command, cost);
+        if is_cut && self.is_leader() {
+            // Otherwise this node's clients could take the memory before the first piece applies.
+            memory::promise(cost.memory as u64);
+        }
         let plan = self.plan_eviction(&command, cost).await;
         // The last step: the command itself, or the `Assemble` that applies its pieces.
         let (mut last, mut dependent) = (command, Vec::new());
-        let is_cut = self.needs_pieces(&last, cost);
         if is_cut {
             let mut whole = decoded(&last)?;
             if planted::has(Bug::WrongPiece) {

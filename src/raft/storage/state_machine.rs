@@ -930,7 +930,8 @@ impl SharedState {
 /// not change. A follower cannot refuse a write, so its own clients must give way in time.
 fn memory_to_keep(commands: &[Command]) -> Option<u64> {
     commands.iter().rev().find_map(|command| match command.operation {
-        Operation::Piece { memory, .. } => Some(memory),
+        // The earlier pieces are in memory already.
+        Operation::Piece { memory, at, .. } => Some(memory.saturating_sub(at)),
         Operation::Assemble { .. } => Some(0),
         _ => None,
     })

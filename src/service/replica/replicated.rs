@@ -40,7 +40,7 @@ use crate::{
     observe::{Parents, step},
     raft::{
         EncodedCommand, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
-        error_texts::is_outcome_in_log, wait_for_memory_in_turn,
+        error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
     },
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
@@ -541,7 +541,10 @@ impl Cache for ReplicatedCache {
         let deadline = deadline_to_commit(ctx)?;
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
         let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
-            true => Some(self.turn_to_send(count, &cost, deadline.begin_by).boxed().await?),
+            true => {
+                let turn = self.turn_to_send(count, &cost, deadline.begin_by);
+                Some(giving_way(&cost, turn).boxed().await?)
+            }
             false => None,
         };
         let _guard = match self.has_level(METERED_LEVEL) {

@@ -22,6 +22,7 @@ use crate::{
     context::WriteDeadline,
     error::{Error, NodeRef, Result},
     history::{Event, Position},
+    memory,
     observe::{Parents, ReadCount},
     proto::raft::{self as pb, peer_server},
     raft::{
@@ -47,6 +48,8 @@ use crate::{
 
 /// The most commands in one forwarded message.
 pub const MAX_FORWARDED: usize = 1024;
+/// A copy of this many results of a transaction takes a few MiB.
+const MANY_RESULTS: usize = 3 * state::MAX_TXN_OPERATIONS;
 /// The longest that a call may wait, whatever its sender asks for.
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -251,11 +254,14 @@ impl peer_server::Peer for PeerService {
                 ));
             }
             let most_bytes = decoded.operation.answer_limit().max(state::MAX_VALUE_BYTES);
+            let is_numbered = decoded.number.is_some();
             let cost = node.cost_of(&decoded);
             drop((decoded, turn));
             let applied = parents.scope(node.propose(command, &cost, deadline)).await?;
-            // The sender applies the command too, so it need not get a copy of large values.
-            match applied.outcome.value_bytes() > most_bytes {
+            // The sender applies the command too, so it need not get a copy of a large outcome.
+            let is_large = applied.outcome.value_bytes() > most_bytes
+                || is_numbered && has_no_room_for_results(&applied.outcome, &cost);
+            match is_large {
                 true => Err(Error::OutcomeUnknown(OUTCOME_IN_LOG.into())),
                 false => Ok(applied),
             }
@@ -458,6 +464,13 @@ impl peer_server::Peer for PeerService {
             Err(other) => Err(not_leader(other)),
         }
     }
+}
+
+/// Whether the sender of a transaction lacks the memory to decode these results while it applies
+/// the transaction itself. It has the same data as this node, so this node's memory tells.
+fn has_no_room_for_results(outcome: &state::Outcome, cost: &state::Cost) -> bool {
+    matches!(outcome, state::Outcome::Txn { results, .. } if results.len() > MANY_RESULTS)
+        && memory::would_be_short(cost.memory as u64)
 }
 
 /// The Raft id in a header. It counts only once the call is admitted.
