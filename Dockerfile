@@ -62,7 +62,7 @@ RUN packages/notices > /image/notices
 FROM scratch
 LABEL org.opencontainers.image.title="larder" \
       org.opencontainers.image.description="A replicated in-memory cache: acknowledged means on disk at a majority." \
-      org.opencontainers.image.version="0.7.0" \
+      org.opencontainers.image.version="0.8.0" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /image/larder /usr/local/bin/larder
 COPY --from=build /image/notices /usr/share/doc/larder/THIRD-PARTY-NOTICES

@@ -2,8 +2,8 @@ apiVersion: v2
 name: larder
 description: A replicated in-memory cache. An acknowledged write is on disk at a majority of the nodes.
 type: application
-version: 0.7.0
-appVersion: "0.7.0"
+version: 0.8.0
+appVersion: "0.8.0"
 # The first release with persistentVolumeClaimRetentionPolicy enabled by default.
 kubeVersion: ">=1.27.0-0"
 keywords:

@@ -43,7 +43,7 @@ spec:
               type: RuntimeDefault
           initContainers:
             - name: backup
-              image: larder:0.7.0
+              image: larder:0.8.0
               imagePullPolicy: IfNotPresent
               command: [/usr/local/bin/larder]
               # A directory: the file is named by the time.

@@ -42,7 +42,7 @@ spec:
                     app.kubernetes.io/name: larder
       containers:
         - name: bench
-          image: larder:0.7.0
+          image: larder:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/larder]
           # In a full cache, add --evict, which lets the keys of the test evict yours.

@@ -26,7 +26,7 @@ spec:
       type: RuntimeDefault
   initContainers:
     - name: set
-      image: larder:0.7.0
+      image: larder:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/usr/local/bin/larder]
       args: [set, greeting, hello from a pod]
@@ -53,7 +53,7 @@ spec:
           type: RuntimeDefault
   containers:
     - name: get
-      image: larder:0.7.0
+      image: larder:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/usr/local/bin/larder]
       args: [get, greeting]

@@ -31,7 +31,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: import
-          image: larder:0.7.0
+          image: larder:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/larder]
           args: [import, --all, "redis://shop-redis-master:6379"]

@@ -34,7 +34,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: checkout
-      image: larder:0.7.0
+      image: larder:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/usr/local/bin/larder]
       args: [set, greeting, hello from another namespace]

@@ -41,7 +41,7 @@ spec:
                   statefulset.kubernetes.io/pod-name: larder-0
       initContainers:
         - name: backup
-          image: larder:0.7.0
+          image: larder:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/larder]
           args: [backup, /undo/undo.backup, --from-dir, /data, --before-revision, "REVISION"]
@@ -68,7 +68,7 @@ spec:
               type: RuntimeDefault
       containers:
         - name: restore
-          image: larder:0.7.0
+          image: larder:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/larder]
           # Repeat --keyspace for each flushed keyspace.

@@ -6,11 +6,11 @@
 use crate::planted::{self, Bug};
 
 /// The highest feature level of this release.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// The first release of each level, from level 1 on.
 const RELEASES: [&str; FEATURE_LEVEL as usize] =
-    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
 /// The highest feature level that this process knows: [`FEATURE_LEVEL`], unless a test has it run
 /// as a later release.
