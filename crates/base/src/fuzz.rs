@@ -30,11 +30,13 @@ const BASE_BYTES: usize = 4 * 1024;
 /// counts up to four times its length.
 #[track_caller]
 pub fn within<T>(limit: usize, parse: impl FnOnce() -> T) -> T {
-    let (limit, counter) = (limit + BASE_BYTES, Session::new().operation(""));
-    let span = counter.measure_thread();
+    let (limit, session) = (limit + BASE_BYTES, Session::new().no_stdout().no_file());
+    let span = session.operation("").measure_thread().iterations(1);
     let parsed = parse();
     drop(span);
-    let allocated = counter.total_bytes_allocated() as usize;
+    let report = session.to_report();
+    let allocated: u64 = report.operations().map(|(_, span)| span.total_bytes_allocated()).sum();
+    let allocated = allocated as usize;
     assert!(allocated <= limit, "the parser allocated {allocated} bytes; its limit is {limit}");
     // libFuzzer counts these rounds as coverage, so it keeps inputs that come closer to the limit.
     for round in 0..128 * allocated / limit {
