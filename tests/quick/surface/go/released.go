@@ -8,6 +8,7 @@ package surface
 import (
 	"context"
 	"iter"
+	"log/slog"
 	"time"
 
 	"google.golang.org/grpc"
@@ -147,4 +148,128 @@ func _(failure *Error) {
 		ErrOutcomeUnknown == Reason("OUTCOME_UNKNOWN") &&
 		ErrUnreachable == Reason("UNREACHABLE") &&
 		ErrInvalid == Reason("INVALID"): 1}
+}
+
+func _(config Config, c *Client, read ReadOptions, change Change) {
+	is[func(...grpc.DialOption) (*Client, error)](of(config.ConnectWith))
+	is[*slog.Logger](&config.Logger)
+	is[bool](&change.PreviousOmitted)
+
+	is[func(ReadOptions) *Client](of(c.WithReadOptions))
+	is[Consistency](&read.Consistency)
+	is[uint64](&read.MinRevision)
+	is[time.Duration](&read.MaxStaleness)
+	const _, _, _ Consistency = Linearizable, LeaderLease, Local
+	isComparable[ReadOptions]()
+
+	is[func(ctx, string, TTLChange) (Item, error)](of(c.Touch))
+	is[func(ctx, string, TTLChange) (Item, error)](of(c.GetAndTouch))
+	is[func(string, TTLChange) Op](of(Touch))
+	is[func(string, TTLChange) Op](of(GetAndTouch))
+	const _ = RemoveTTL
+	_ = []TTLChange{TTL(time.Hour), ExtendTTL(time.Hour), RemoveTTL}
+}
+
+func _(c *Client, item Item, element Element, result Result) {
+	is[func(ctx, Op) (Result, error)](of(c.Do))
+	is[func(string, string) Op](of(Copy))
+	is[func(string, string) Op](of(Move))
+	is[int64](&result.Number)
+	is[Type](&item.Type)
+	is[map[string][]byte](&item.Fields)
+	is[[]Element](&item.Elements)
+	is[[]byte](&element.Value)
+	is[float64](&element.Score)
+	_ = map[bool]int{false: 0, TypeString == Type("string") &&
+		TypeHash == Type("hash") &&
+		TypeList == Type("list") &&
+		TypeSet == Type("set") &&
+		TypeSortedSet == Type("zset") &&
+		TypeStream == Type("stream") &&
+		TypeCollection == Type("collection"): 1}
+}
+
+func _() {
+	const hash HashKey = "key"
+	is[func() Op](of(hash.Get))
+	is[func() Op](of(hash.Len))
+	is[func(...string) Op](of(hash.Remove))
+	is[func(map[string][]byte, ...SetOption) Op](of(hash.Replace))
+	is[func(map[string][]byte) Op](of(hash.Set))
+	is[func(map[string][]byte, time.Duration) Op](of(hash.SetWithTTL))
+
+	const list ListKey = "key"
+	is[func(...[]byte) Op](of(list.Append))
+	is[func() Op](of(list.Len))
+	is[func(...[]byte) Op](of(list.Prepend))
+	is[func(int64, int64) Op](of(list.Range))
+	is[func([][]byte, ...SetOption) Op](of(list.Replace))
+	is[func(int) Op](of(list.TakeFirst))
+	is[func(ListKey) Op](of(list.TakeInto))
+	is[func(int) Op](of(list.TakeLast))
+	is[func(int64, int64) Op](of(list.Trim))
+
+	const set SetKey = "key"
+	is[func(...[]byte) Op](of(set.Add))
+	is[func(...[]byte) Op](of(set.Find))
+	is[func() Op](of(set.Len))
+	is[func() Op](of(set.Members))
+	is[func(...[]byte) Op](of(set.Remove))
+	is[func([][]byte, ...SetOption) Op](of(set.Replace))
+	is[func(int) Op](of(set.Take))
+}
+
+func _(options RangeOptions) {
+	const sorted SortedSetKey = "key"
+	is[func(...Element) Op](of(sorted.Add))
+	is[func([]byte, float64) Op](of(sorted.AddScore))
+	is[func(float64, float64) Op](of(sorted.CountByScore))
+	is[func(...[]byte) Op](of(sorted.Find))
+	is[func() Op](of(sorted.Len))
+	is[func(int64, int64, RangeOptions) Op](of(sorted.Range))
+	is[func(float64, float64, RangeOptions) Op](of(sorted.RangeByScore))
+	is[func([]byte) Op](of(sorted.Rank))
+	is[func(...[]byte) Op](of(sorted.Remove))
+	is[func(float64, float64) Op](of(sorted.RemoveByScore))
+	is[func(int64, int64) Op](of(sorted.RemoveRange))
+	is[func([]Element, ...SetOption) Op](of(sorted.Replace))
+	is[func([]byte) Op](of(sorted.ReverseRank))
+	is[func(int) Op](of(sorted.TakeHighest))
+	is[func(int) Op](of(sorted.TakeLowest))
+	is[bool](&options.Reverse)
+	is[uint64](&options.Limit)
+	isComparable[RangeOptions]()
+}
+
+func _(c *Client, load LoadOptions, stats LoadStats) {
+	type values = map[string][]byte
+	type loader = func(ctx, []string) (values, error)
+	is[func(ctx, []string, LoadOptions, loader) (values, error)](of(c.GetOrLoadMany))
+	is[bool](&load.FailOpen)
+	is[time.Duration](&load.MaxWait)
+	_ = map[bool]int{false: 0, ErrMaxWait == Reason("MAX_WAIT") &&
+		ErrLoadAborted == Reason("LOAD_ABORTED"): 1}
+
+	is[func() LoadStats](of(c.Stats))
+	is[uint64](&stats.Hits)
+	is[uint64](&stats.Misses)
+	is[uint64](&stats.Loads)
+	is[uint64](&stats.LoadErrors)
+	isComparable[LoadStats]()
+}
+
+func _(c *Client, near *NearCache, options NearOptions, stats NearStats) {
+	is[func(ctx, NearOptions) (*NearCache, error)](of(c.NearCache))
+	is[string](&options.Prefix)
+	is[int](&options.Capacity)
+	is[time.Duration](&options.MaxStaleness)
+	isComparable[NearOptions]()
+
+	is[func(ctx, string) (Item, error)](of(near.Get))
+	is[func()](of(near.Close))
+	is[func() NearStats](of(near.Stats))
+	is[uint64](&stats.Hits)
+	is[uint64](&stats.Misses)
+	is[int](&stats.Bytes)
+	isComparable[NearStats]()
 }
