@@ -7,6 +7,7 @@
   <properties>
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+    <!-- All artifacts of grpc-java need the same version, and CI can get only some of 1.87. -->
     <grpc.version>1.86.0</grpc.version>
     <protobuf.version>4.37.1</protobuf.version>
     <exec.mainClass>Tickets</exec.mainClass>

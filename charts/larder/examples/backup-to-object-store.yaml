@@ -74,7 +74,7 @@ spec:
                   type: RuntimeDefault
           containers:
             - name: copy
-              image: rclone/rclone:1.71
+              image: rclone/rclone:1.73.3
               imagePullPolicy: IfNotPresent
               # `store` is the name in the variables of the Secret, and `my-bucket` the bucket.
               args: [copy, /backups, "store:my-bucket/larder", --include, "*.backup"]
