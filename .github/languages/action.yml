@@ -3,6 +3,10 @@ description: Installs the versions of Python, Go, Node.js, Java and C that the t
 runs:
   using: composite
   steps:
+    # Only redis-om and checkov need this Python. The one that is installed last is python3.
+    - uses: actions/setup-python@v6
+      with:
+        python-version-file: tests/compat/redis/libraries/python/redis-om/.python-version
     - uses: actions/setup-python@v6
       with:
         python-version-file: .python-version

@@ -427,7 +427,7 @@ def yamllint_of_what_is_rendered_and_written():
 def checkov(folder):
     """Everything that checkov finds in a folder, as (check, kind and name, title of the check)."""
     command = [
-        tools.python_with("tests/deploy/chart/tools-long.txt").with_name("checkov"),
+        tools.python_with("tests/deploy/chart/checkov/requirements.txt").with_name("checkov"),
         "--directory",
         folder,
         "--framework",

@@ -8,6 +8,7 @@ from harness import tools
 
 HERE = Path(__file__).resolve().parent
 REQUIREMENTS = "tests/compat/redis/libraries/python/requirements.txt"
+OM_REQUIREMENTS = "tests/compat/redis/libraries/python/redis-om/requirements.txt"
 
 
 def in_go(name: str, package: str = "") -> list:
@@ -52,6 +53,10 @@ def django_tests() -> list:
     return in_python("django_tests", tools.python_source(REQUIREMENTS, "django") / "tests")
 
 
+def redis_om() -> list:
+    return [tools.python_with(OM_REQUIREMENTS), HERE / "python/redis_om_models.py"]
+
+
 def in_ruby(name: str) -> list:
     tools.system_program("ruby")
     if not tools.succeeds("ruby", "-e", 'gem "redis", "~> 4.1"'):
@@ -83,7 +88,7 @@ PROGRAMS = {
     "django-redis": (in_python, "django_cache", "django_redis.cache.RedisCache"),
     "django-tests": (django_tests,),
     "flask-session": (in_python, "flask_session_store"),
-    "redis-om": (in_python, "redis_om_models"),
+    "redis-om": (redis_om,),
     "redis-py-cluster": (in_python, "redis_cluster"),
     "redis-py-restart": (in_python, "redis_writes"),
     "rq": (in_python, "rq_jobs"),
