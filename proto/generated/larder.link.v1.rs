@@ -482,7 +482,7 @@ pub struct Report {
     /// The keyspaces that it has, and the copies.
     #[prost(message, repeated, tag = "5")]
     pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
-    /// The fields of `LimitsInfo` (crates/state/src/command.rs), in their order.
+    /// The fields of `LimitsInfo` (crates/state/src/command/mod.rs), in their order.
     #[prost(uint64, repeated, tag = "6")]
     pub limits: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, optional, tag = "7")]

@@ -12,11 +12,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{
+use crate::{
     Command, LARGEST_VALUE_BYTES, Machine, Operation, TxnOperation, ValueLimit, ValueType,
     codec::{decode_command, encode_command},
+    time::UnixMillis,
 };
-use crate::time::UnixMillis;
 
 /// The collected pieces are dropped if no further piece comes for this long. The deadline is
 /// replicated state.
@@ -24,18 +24,18 @@ const PIECE_TIMEOUT_MS: i64 = 30_000;
 
 /// The pieces so far. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone)]
-pub(super) struct Assembly {
+pub(crate) struct Assembly {
     /// Identifies the command. All its pieces carry this id.
-    pub(super) id: u64,
+    pub(crate) id: u64,
     /// When the pieces are dropped, unless another one arrives.
-    pub(super) deadline: UnixMillis,
-    pub(super) bytes: Arc<Vec<u8>>,
+    pub(crate) deadline: UnixMillis,
+    pub(crate) bytes: Arc<Vec<u8>>,
 }
 
 impl Assembly {
     /// Appends a piece that begins at byte `at`, and reserves `expected` bytes for the whole
     /// command. `None` if the earlier pieces are gone.
-    pub(super) fn add(
+    pub(crate) fn add(
         before: Option<Self>,
         id: u64,
         at: u64,
@@ -52,7 +52,7 @@ impl Assembly {
     }
 
     /// The whole command; `None` unless these are all of its pieces.
-    pub(super) fn into_command(self, id: u64, length: u64) -> Option<Command> {
+    pub(crate) fn into_command(self, id: u64, length: u64) -> Option<Command> {
         let is_whole = self.id == id && self.bytes.len() as u64 == length;
         decode_command(is_whole.then(|| Arc::unwrap_or_clone(self.bytes))?.into()).ok()
     }
@@ -127,7 +127,7 @@ fn writes_of(operation: &Operation) -> Vec<&Operation> {
 
 /// Cuts `whole`, the encoding of `command`, into pieces of `piece_bytes`. Returns the encoded
 /// `Piece` commands, and the final `Assemble` command, whose outcome is that of `command`. `memory`
-/// is the memory in the command's [`Cost`](super::Cost).
+/// is the memory in the command's [`Cost`](crate::Cost).
 pub fn in_pieces(
     command: Command,
     whole: Bytes,

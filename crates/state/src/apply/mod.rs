@@ -15,10 +15,13 @@
 //! An expired key does not exist, even before it is removed. A write to it removes it first.
 //! [`super::eviction`] makes room for writes.
 
+pub(crate) mod assembly;
 mod data;
 mod elements;
 mod forecast;
 mod meter;
+pub(crate) mod prefetch;
+pub(crate) mod staged;
 mod txn;
 
 pub use self::meter::METERED_LEVEL;
@@ -33,11 +36,11 @@ pub(super) use self::{
 
 use super::{
     Applied, Cause, Command, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES, Machine, Operation, Outcome,
-    Txn, WriteNumber, codec, hash::EntryHash, history::History, keyspace::Keyspace, leases::Leases,
-    map::Record, partition, sessions::SessionLookup,
+    Txn, WriteNumber, codec, history::History, keyspace::Keyspace, map::Record, partition,
 };
 use crate::{
     error::Rejection,
+    machine::{hash::EntryHash, leases::Leases, sessions::SessionLookup},
     planted::{self, Bug},
     time::UnixMillis,
 };
@@ -291,7 +294,7 @@ impl Machine {
     }
 
     /// Begins a change of a keyspace. "default" and the numbered databases share one cap as a
-    /// [group](super::group). For these, this enters the group, and `execute` leaves it.
+    /// [group](crate::eviction::group). For these, this enters the group, and `execute` leaves it.
     pub(super) fn change<'a>(
         &'a mut self,
         id: u32,
@@ -304,7 +307,7 @@ impl Machine {
         self.change_without_group(id, answer_limit, hash)
     }
 
-    /// Begins a change of a keyspace, without entering its [group](super::group).
+    /// Begins a change of a keyspace, without entering its [group](crate::eviction::group).
     pub(super) fn change_without_group<'a>(
         &'a mut self,
         id: u32,

@@ -4,14 +4,14 @@
 //! one has ended. Loads that depend on nothing overlap, so a pass that only touches the records
 //! takes about one miss for a dozen of them. Nothing here changes a result.
 
-use super::{Command, Machine, Operation, TxnOperation, keyspace::Keyspace, map::Record};
+use crate::{Command, Machine, Operation, TxnOperation, keyspace::Keyspace, map::Record};
 
 /// So many records are looked up, and then touched.
 const GROUP: usize = 32;
 /// With fewer keys, the second lookup costs more than the overlap saves.
 const LEAST_KEYS: usize = 4;
 /// Further records would push the first ones out of the cache.
-pub(super) const MOST_RECORDS: usize = 4 * 1024;
+pub(crate) const MOST_RECORDS: usize = 4 * 1024;
 
 /// Collects the probable records of keys, and touches them in groups.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl<'a> Prefetch<'a> {
 
 impl Keyspace {
     /// Prepares for reads of these keys.
-    pub(super) fn prefetch(&self, keys: &[bytes::Bytes]) {
+    pub(crate) fn prefetch(&self, keys: &[bytes::Bytes]) {
         if keys.len() >= LEAST_KEYS {
             let mut prefetch = Prefetch::default();
             keys.iter().for_each(|key| prefetch.add(self, key));
@@ -60,7 +60,7 @@ impl Keyspace {
 
 impl Machine {
     /// Prepares for the commands of an entry.
-    pub(super) fn prefetch(&self, commands: &[Command]) {
+    pub(crate) fn prefetch(&self, commands: &[Command]) {
         if commands.iter().map(|command| command.operation.count()).sum::<usize>() < LEAST_KEYS {
             return;
         }

@@ -1,6 +1,6 @@
 //! The operations of transactions that are too large for one log entry, below feature level 5.
 //!
-//! The operations arrive in several entries ([`Operation::Stage`](super::Operation::Stage)), and
+//! The operations arrive in several entries ([`Operation::Stage`](crate::Operation::Stage)), and
 //! change nothing yet. The last entry has the conditions of the transaction, and then all
 //! operations take effect at once. If that entry never comes, the operations time out.
 
@@ -17,7 +17,7 @@ const OPERATION_BYTES: u64 = 64;
 
 /// Staged operations by the id of their transaction. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Staged {
+pub(crate) struct Staged {
     parts: BTreeMap<u64, StagedPart>,
     bytes: u64,
 }
@@ -35,13 +35,13 @@ fn counted(operations: &[Bytes]) -> u64 {
 
 impl Staged {
     /// Counted bytes of all operations.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Adds encoded operations to a transaction, and renews its timeout. All staged operations
     /// together may have `limit` bytes.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         id: u64,
         operations: Vec<Bytes>,
@@ -58,7 +58,7 @@ impl Staged {
     }
 
     /// Adds operations from a snapshot.
-    pub(super) fn restore(&mut self, id: u64, deadline: UnixMillis, operations: Vec<Bytes>) {
+    pub(crate) fn restore(&mut self, id: u64, deadline: UnixMillis, operations: Vec<Bytes>) {
         self.bytes += counted(&operations);
         let part = self.parts.entry(id).or_default();
         part.deadline = deadline;
@@ -66,26 +66,26 @@ impl Staged {
     }
 
     /// Takes the operations of a transaction; `None` if there are none.
-    pub(super) fn take(&mut self, id: u64) -> Option<Arc<Vec<Bytes>>> {
+    pub(crate) fn take(&mut self, id: u64) -> Option<Arc<Vec<Bytes>>> {
         let part = self.parts.remove(&id)?;
         self.bytes -= counted(&part.operations);
         Some(part.operations)
     }
 
     /// Whether a staged transaction has timed out.
-    pub(super) fn is_due(&self, now: UnixMillis) -> bool {
+    pub(crate) fn is_due(&self, now: UnixMillis) -> bool {
         self.parts.values().any(|part| part.deadline <= now)
     }
 
     /// Drops the transactions that have timed out.
-    pub(super) fn expire(&mut self, now: UnixMillis) {
+    pub(crate) fn expire(&mut self, now: UnixMillis) {
         let due = self.parts.iter().filter(|(_, part)| part.deadline <= now);
         let due: Vec<u64> = due.map(|(id, _)| *id).collect();
         due.into_iter().for_each(|id| drop(self.take(id)));
     }
 
     /// All operations with the id and the deadline of their transaction.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, UnixMillis, &Bytes)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, UnixMillis, &Bytes)> {
         self.parts.iter().flat_map(|(id, part)| {
             part.operations.iter().map(|operation| (*id, part.deadline, operation))
         })

@@ -7,8 +7,8 @@ use super::{
     wire::{MAX_VARINT_BYTES, Reader, Writer},
 };
 use crate::{
-    Command, LoggedAnswer, Policy, SessionId, Stamp, WriteNumber, operation::get_operation,
-    time::UnixMillis,
+    Command, LoggedAnswer, Policy, SessionId, Stamp, WriteNumber,
+    command::operation::get_operation, time::UnixMillis,
 };
 
 /// Flags of a command.

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, fmt::Debug, sync::LazyLock};
 
 use bytes::Bytes;
 
-pub use super::snapshot::fuzz::SECTIONS;
-use super::{
+pub use crate::snapshot::fuzz::SECTIONS;
+use crate::{
     Command, DecodeError, FEATURE_LEVEL, LogPosition, MAX_VALUE_BYTES, Machine, Operation, Stamp,
     codec::{
         count_commands, decode_applied, decode_changes, decode_command, decode_entry,
@@ -16,8 +16,8 @@ use super::{
         encode_entry, encode_membership, encode_table,
     },
     snapshot::fuzz::{golden_machines, restore},
+    time::UnixMillis,
 };
-use crate::time::UnixMillis;
 use larder_base::fuzz::{Harness, take, within};
 
 /// The input is a log entry.
@@ -41,16 +41,16 @@ pub const CHANGES: Harness = Harness { corpus: changes, run: run_changes };
 pub const TABLES: Harness = Harness { corpus: tables, run: run_table };
 
 /// What a byte of a record may allocate. An operation or an outcome may have a single byte.
-pub(super) const BYTES_PER_BYTE: usize = 512;
+pub(crate) const BYTES_PER_BYTE: usize = 512;
 
 const GOLDEN: &str = concat!(
-    include_str!("../tests/golden/codec-v1.txt"),
-    include_str!("../tests/golden/move-v1.txt"),
-    include_str!("../tests/golden/table-v3.txt"),
+    include_str!("../../tests/golden/codec-v1.txt"),
+    include_str!("../../tests/golden/move-v1.txt"),
+    include_str!("../../tests/golden/table-v3.txt"),
 );
 
 /// The records of a golden file whose names begin with `prefix`.
-pub(super) fn records(file: &str, prefix: &str) -> Vec<Vec<u8>> {
+pub(crate) fn records(file: &str, prefix: &str) -> Vec<Vec<u8>> {
     let lines = file.lines().filter(|line| line.starts_with(prefix));
     let bytes = |(_, digits): (&str, &str)| {
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).expect("a record is in hex");
@@ -87,7 +87,7 @@ pub static MACHINES: LazyLock<Vec<Machine>> = LazyLock::new(|| {
 });
 
 /// Applies a command in the next entry, and checks that its result can be encoded.
-pub(super) fn apply(machine: &mut Machine, command: Command) {
+pub(crate) fn apply(machine: &mut Machine, command: Command) {
     let next = |last: LogPosition| LogPosition { index: last.index + 1, ..last };
     let at = machine.last_applied().map(next).unwrap_or_default();
     let stamp = Stamp { now: UnixMillis(machine.clock().0 + 1), access_hints: Vec::new() };
@@ -112,7 +112,7 @@ fn decode_exactly<T: Debug>(
 }
 
 /// All golden commands. The records of a move also have results.
-pub(super) fn golden_commands() -> Vec<Bytes> {
+pub(crate) fn golden_commands() -> Vec<Bytes> {
     let records = [golden("command-"), golden("record-")].concat().into_iter().map(Bytes::from);
     records.filter(|record| decode_command(record.clone()).is_ok()).collect()
 }

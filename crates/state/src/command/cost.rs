@@ -6,7 +6,7 @@
 
 use std::{cell::LazyCell, ops::Deref};
 
-use super::{
+use crate::{
     Command, DELETE_SLICE, LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS, MAX_HASH_FIELDS, MAX_KEYSPACES,
     MAX_VALUE_BYTES, Machine, Operation, Txn, TxnOperation, ValueType,
     apply::ELEMENT_BYTES,
@@ -47,7 +47,7 @@ pub struct Cost {
     pub returned_elements: usize,
     /// The elements of lists that it compares.
     pub compared: usize,
-    /// The [bytes](super::Published::bytes) of its Pub/Sub messages.
+    /// The [bytes](crate::Published::bytes) of its Pub/Sub messages.
     pub published: usize,
 }
 
@@ -170,7 +170,7 @@ impl Estimate<'_> {
             Operation::Txn(txn) => {
                 self.add_txn(txn);
                 self.cost.published +=
-                    txn.messages.as_ref().map_or(0, |all| super::Published::bytes_of(all.logged()));
+                    txn.messages.as_ref().map_or(0, |all| crate::Published::bytes_of(all.logged()));
             }
             Operation::Relocate { from, .. } => {
                 self.add_beyond_keys(operation, COPY_COST);

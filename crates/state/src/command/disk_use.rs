@@ -2,7 +2,7 @@
 //!
 //! The matches are exhaustive, so that a new operation needs a decision.
 
-use super::{
+use crate::{
     Edit, HashEdit, Operation, ShardStep, StreamMetadata, TtlChange, TxnOperation,
     codec::decode_txn_operation,
 };

@@ -2,8 +2,9 @@
 //!
 //! Eviction is not included: its victims depend on the state.
 
-use super::{Answer, Command, Found, Operation, Query, Right, Touched, hash_of_key};
-use crate::time::UnixMillis;
+use crate::{
+    Answer, Command, Found, Operation, Query, Right, Touched, hash_of_key, time::UnixMillis,
+};
 
 /// The keys that an entry may write.
 #[derive(Debug, Clone, PartialEq, Eq)]

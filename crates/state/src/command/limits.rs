@@ -4,13 +4,12 @@
 //! Each error names the limit and the actual size and says what to do. Checks that depend on the
 //! state, such as caps and dropped keyspaces, happen in apply.
 
-use super::{
+use crate::{
     Command, LoggedAnswer, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_KEY_BYTES,
     MAX_KEYSPACE_NAME_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Operation, Query,
-    RESTORED_METADATA_LEVEL, SessionId, ValueLimit, WriteNumber, highest_level,
-};
-use crate::{
+    RESTORED_METADATA_LEVEL, SessionId, ValueLimit, WriteNumber,
     error::{Error, Result},
+    highest_level,
     planted::{self, Bug},
 };
 
@@ -86,13 +85,13 @@ pub fn validate_ttl(ttl_ms: u64) -> Result<()> {
 
 /// Checks the time to live of a hash's field. HEXPIRE takes far longer ones than a key can get, and
 /// the restore of a backup must take them again.
-pub(super) fn validate_field_ttl(ttl_ms: u64) -> Result<()> {
+pub(crate) fn validate_field_ttl(ttl_ms: u64) -> Result<()> {
     validate_ttl(ttl_ms.min(MAX_TTL_MS))
 }
 
 impl Command {
-    /// Checks all but the [size](super::write_size) of the command.
-    pub(super) fn check_form(&self) -> Result<()> {
+    /// Checks all but the [size](crate::command::write_size) of the command.
+    pub(crate) fn check_form(&self) -> Result<()> {
         if let Some(session) = &self.session {
             session.validate()?;
             if self.operation.is_leaders_own() {
@@ -164,7 +163,7 @@ impl SessionId {
 }
 
 /// Checks that an operation names elements, and none that is too long for any cluster.
-pub(super) fn validate_elements(count: usize, longest: usize) -> Result<()> {
+pub(crate) fn validate_elements(count: usize, longest: usize) -> Result<()> {
     match count {
         0 => Err(Error::Invalid("the command names 0 fields or elements; name at least 1".into())),
         _ => ValueLimit::MOST.check(Longest::element(longest)),

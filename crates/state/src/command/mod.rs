@@ -7,6 +7,17 @@
 //! are sizes by a formula that is the same on every node. A *deadline* is an expiry time on the
 //! replicated clock. A *claim* is a lease: on a lock, or on the right to fill a missing key.
 
+pub(crate) mod cost;
+pub(crate) mod disk_use;
+pub(crate) mod footprint;
+pub(crate) mod limits;
+pub(crate) mod messages;
+pub(crate) mod operation;
+pub(crate) mod sizes;
+pub(crate) mod touches;
+pub(crate) mod value_limit;
+pub(crate) mod write_size;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;

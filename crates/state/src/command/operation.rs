@@ -4,7 +4,7 @@
 //! its fields. A row with several numbers has as many *forms*: variants of its encoding.
 //!
 //! From the table, a macro generates the enum [`Operation`], its decoder, and one type for each
-//! row. That type implements the trait of its [family](super::operations), which has the
+//! row. That type implements the trait of its [family](crate::operations), which has the
 //! operation's checks, encoding and effect. The methods at the end of this file dispatch to these
 //! types with `ask!`.
 
@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, marker::PhantomData};
 
 use bytes::Bytes;
 
-use super::{
+use crate::{
     BootRecord, Command, Condition, HashEdit, Longest, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,
     ONE_ELEMENT_BYTES, Outcome, Policy, TableChange, TouchCondition, Touched, Ttl, TtlChange,
     ValueType,
@@ -21,12 +21,11 @@ use super::{
         DecodeError,
         wire::{Reader, Writer},
     },
-    limits::validate_key,
+    command::{limits::validate_key, touches::Extent},
+    error::{Error, Rejection, Result},
     map::Record,
     operations::{Alone, Effort, Group, KeyFacts, OnKeys, Returned},
-    touches::Extent,
 };
-use crate::error::{Error, Rejection, Result};
 
 /// The families of operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +41,7 @@ enum Family {
 }
 
 /// What the table says about an operation.
-pub(super) trait Row: Sized {
+pub(crate) trait Row: Sized {
     /// The feature level that it needs.
     const LEVEL: u32;
     /// Its numbers in the log, one for each of its forms.
@@ -96,7 +95,7 @@ macro_rules! operations {
         }
 
         /// The same operations, each as a type of its own with borrowed fields.
-        pub(super) mod row {
+        pub(crate) mod row {
             use super::*;
 
             $(
@@ -105,7 +104,7 @@ macro_rules! operations {
                     $($(pub(crate) $field: &'a $type,)+)?
                     $(pub(crate) $only: &'a $only_type,)?
                     /// For operations without fields.
-                    pub(super) operation: PhantomData<&'a Operation>,
+                    pub(crate) operation: PhantomData<&'a Operation>,
                 }
 
                 impl Row for $name<'_> {
@@ -144,7 +143,7 @@ macro_rules! operations {
         }
 
         /// Reads an operation.
-        pub(super) fn get_operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
+        pub(crate) fn get_operation(reader: &mut Reader) -> Result<Operation, DecodeError> {
             let number = reader.u8()?;
             match number {
                 $($($number)|+ => by_family!(
@@ -158,7 +157,7 @@ macro_rules! operations {
         }
 
         /// Reads an operation on keys, after its number. Batches and transactions have no others.
-        pub(super) fn get_on_keys(
+        pub(crate) fn get_on_keys(
             reader: &mut Reader,
             number: u8,
         ) -> Result<Operation, DecodeError> {
@@ -342,11 +341,11 @@ operations! { $
         /// A random number for the transaction.
         id: u64,
         /// Encoded operations
-        /// ([`codec::encode_txn_operation`](super::codec::encode_txn_operation)).
+        /// ([`codec::encode_txn_operation`](crate::codec::encode_txn_operation)).
         operations: Vec<Bytes>,
     };
     /// One slice of deleting all keys with a prefix. It visits at most
-    /// [`DELETE_SLICE`](super::DELETE_SLICE) keys.
+    /// [`DELETE_SLICE`](crate::DELETE_SLICE) keys.
     Alone, level 1, number 9: DeleteSlice {
         /// The prefix; empty for all keys.
         prefix: Bytes,
@@ -382,7 +381,7 @@ operations! { $
     };
     /// Create a keyspace.
     Alone, level 1, number 12: CreateKeyspace {
-        /// The name; [`validate_keyspace_name`](super::validate_keyspace_name) has the rules.
+        /// The name; [`validate_keyspace_name`](crate::validate_keyspace_name) has the rules.
         name: String,
         /// The cap in bytes. 0 means no cap, which is allowed only while the total has none.
         cap: u64,
@@ -615,7 +614,7 @@ impl Operation {
     ///
     /// # Errors
     /// `Invalid` if it can never succeed in this command.
-    pub(super) fn check(&self, command: &Command) -> Result<()> {
+    pub(crate) fn check(&self, command: &Command) -> Result<()> {
         ask!(self, row =>
             keys: {
                 row.facts().keys().try_for_each(|(key, _)| validate_key(key))?;
@@ -630,7 +629,7 @@ impl Operation {
     ///
     /// # Errors
     /// `Invalid` if the operation may take too many elements.
-    pub(super) fn check_in_session(&self) -> Result<()> {
+    pub(crate) fn check_in_session(&self) -> Result<()> {
         match self.facts().map(|facts| facts.returned) {
             Some(Returned::Elements(most)) if most > ONE_ELEMENT_BYTES as u64 => {
                 Err(Error::Invalid(format!(
@@ -643,7 +642,7 @@ impl Operation {
     }
 
     /// The estimated time for the operation's work on elements, in units of one plain operation.
-    pub(super) fn elements_cost(&self) -> usize {
+    pub(crate) fn elements_cost(&self) -> usize {
         ask!(self, row =>
             keys: row.facts().effort.of_elements(),
             groups: row.elements_cost(),
@@ -652,7 +651,7 @@ impl Operation {
     }
 
     /// Whether it edits a hash, or an operation in it does.
-    pub(super) fn edits_hashes(&self) -> bool {
+    pub(crate) fn edits_hashes(&self) -> bool {
         ask!(self, row =>
             keys: row.facts().effort == Effort::Hash,
             groups: row.edits_hashes(),
@@ -661,7 +660,7 @@ impl Operation {
     }
 
     /// Encodes the operation: its number, then its fields.
-    pub(super) fn put(&self, out: &mut Writer) {
+    pub(crate) fn put(&self, out: &mut Writer) {
         ask!(self, row =>
             keys: {
                 out.u8(row.number(0));
@@ -680,7 +679,7 @@ impl Operation {
 
     /// Adds the operation's worst case to the forecast, which decides whether a transaction must be
     /// able to roll back. `is_unbounded` means that the effect cannot be predicted.
-    pub(super) fn forecast<'a>(
+    pub(crate) fn forecast<'a>(
         &'a self,
         forecast: &mut Forecast<'a>,
         found: Option<&Record>,
@@ -694,7 +693,7 @@ impl Operation {
     }
 
     /// Applies the operation to the state.
-    pub(super) fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+    pub(crate) fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         ask!(self, row =>
             keys: context.change()?.operate(self),
             groups: row.apply(&mut context.change()?),
@@ -708,7 +707,7 @@ impl Change<'_> {
     ///
     /// # Panics
     /// If it is not plain. Validation and decoding refuse a group with such a part.
-    pub(super) fn operate(&mut self, operation: &Operation) -> Result<Outcome, Rejection> {
+    pub(crate) fn operate(&mut self, operation: &Operation) -> Result<Outcome, Rejection> {
         let outcome = ask!(operation, row =>
             keys: row.apply(self),
             groups: unreachable!("a group of operations is a part of another one"),

@@ -1,7 +1,9 @@
 //! The sizes of the stored values in an outcome, for the limits of replies and of memory.
 
-use super::{CollectionResult, Fields, Outcome, ValueType, Versioned, value_limit::one_large};
-use crate::error::Rejection;
+use crate::{
+    CollectionResult, Fields, Outcome, ValueType, Versioned, command::value_limit::one_large,
+    error::Rejection,
+};
 
 /// What a field of a hash takes in an answer besides its bytes.
 const FIELD_BYTES: usize = 64;
@@ -28,7 +30,7 @@ impl Outcome {
     }
 
     /// The bytes of its largest value or element, if that is a large one.
-    pub(super) fn large_bytes(&self) -> usize {
+    pub(crate) fn large_bytes(&self) -> usize {
         match self {
             Self::Collection(picked) => one_large(picked.elements.iter().map(|(one, _)| one.len())),
             other => one_large([other.value_bytes()].into_iter()),

@@ -1,7 +1,7 @@
 //! The keys that an operation reads and writes. The caller's permissions are checked against them,
 //! and they determine the operation's partitions.
 
-use super::partitions::{slot, slot_of_prefix};
+use crate::shards::partitions::{slot, slot_of_prefix};
 
 /// A permission on data. Writing includes reading, because nearly every write returns something
 /// about the previous value.

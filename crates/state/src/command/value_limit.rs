@@ -5,11 +5,11 @@
 //! of the smallest member, and is part of the replicated state. Only the node that receives a write
 //! checks it. Apply takes any value up to [`LARGEST_VALUE_BYTES`], so a lower limit loses nothing.
 
-use super::{
+use crate::{
     MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_STAGED_BYTES, MAX_STAGED_OPERATIONS, MAX_VALUE_BYTES,
     ONE_ELEMENT_BYTES,
+    error::{Error, Result},
 };
-use crate::error::{Error, Result};
 
 /// The feature level that has values above [`MAX_VALUE_BYTES`], and commands in pieces.
 pub const LARGE_VALUES_LEVEL: u32 = 5;
@@ -161,7 +161,7 @@ impl Longest {
     }
 
     /// The longest of several writes.
-    pub(super) fn of(all: impl Iterator<Item = Self>) -> Self {
+    pub(crate) fn of(all: impl Iterator<Item = Self>) -> Self {
         all.fold(Self::default(), |most, one| Self {
             value: most.value.max(one.value),
             element: most.element.max(one.element),
@@ -176,7 +176,7 @@ impl Longest {
 
 /// The greatest of `lengths` if it is that of a large value, otherwise 0. A reply may exceed its
 /// size limit by one large value. No state below [`LARGE_VALUES_LEVEL`] has one.
-pub(super) fn one_large(lengths: impl Iterator<Item = usize>) -> usize {
+pub(crate) fn one_large(lengths: impl Iterator<Item = usize>) -> usize {
     lengths.filter(|bytes| *bytes > ONE_ELEMENT_BYTES).max().unwrap_or(0)
 }
 

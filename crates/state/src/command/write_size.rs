@@ -7,11 +7,11 @@
 //!   ([`Command::validate_within`]).
 //! - From level 6, any write may use the whole limit ([`Command::validate_write`]).
 
-use super::{
+use crate::{
     Command, Elements, Longest, MAX_EDIT_ELEMENTS, MAX_HASH_FIELDS, MAX_TXN_OPERATIONS, Operation,
     TxnOperation, ValueLimit,
+    error::{Error, Result},
 };
-use crate::error::{Error, Result};
 
 impl Command {
     /// Checks a client's command, which must have the usual size unless it
@@ -155,7 +155,7 @@ fn check_count(what: &str, count: usize, most: usize) -> Result<()> {
 
 /// Checks the bytes of keys and values against the usual limit or, if the write has a large value,
 /// against the highest limit of any cluster.
-pub(super) fn validate_payload(what: &str, bytes: usize, longest: Longest) -> Result<()> {
+pub(crate) fn validate_payload(what: &str, bytes: usize, longest: Longest) -> Result<()> {
     let limit = if longest.is_large() { ValueLimit::MOST } else { ValueLimit::LEAST };
     check_payload(what, bytes, limit.write_bytes())
 }

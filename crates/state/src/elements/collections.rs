@@ -3,15 +3,15 @@
 //! They are indexed by the *order* of their key: its number in the eviction queue, which does not
 //! change while the key exists.
 
-use super::{
+use crate::{
     elements::Elements,
-    garbage::Dismantle,
+    machine::garbage::Dismantle,
     map::{Item, Sequence, Sum},
 };
 
 /// Collections, sorted by the order of their keys. A clone is a cheap, frozen copy.
 #[derive(Clone, Default)]
-pub(super) struct Collections(Sequence<Collection>);
+pub(crate) struct Collections(Sequence<Collection>);
 
 #[derive(Clone)]
 struct Collection {
@@ -49,21 +49,21 @@ impl Collections {
         self.0.search(|one| one.order.cmp(&order))
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn get(&self, order: u64) -> Option<&Elements> {
+    pub(crate) fn get(&self, order: u64) -> Option<&Elements> {
         self.0.get(self.place(order).ok()?).map(|one| &one.elements)
     }
 
-    pub(super) fn get_mut(&mut self, order: u64) -> Option<&mut Elements> {
+    pub(crate) fn get_mut(&mut self, order: u64) -> Option<&mut Elements> {
         let place = self.place(order).ok()?;
         self.0.get_mut(place).map(|one| &mut one.elements)
     }
 
     /// Stores the elements of a key, and returns its previous elements.
-    pub(super) fn put(&mut self, order: u64, elements: Elements) -> Option<Elements> {
+    pub(crate) fn put(&mut self, order: u64, elements: Elements) -> Option<Elements> {
         match self.place(order) {
             Ok(at) => self.0.get_mut(at).map(|one| std::mem::replace(&mut one.elements, elements)),
             Err(at) => {
@@ -73,22 +73,22 @@ impl Collections {
         }
     }
 
-    pub(super) fn remove(&mut self, order: u64) -> Option<Elements> {
+    pub(crate) fn remove(&mut self, order: u64) -> Option<Elements> {
         let place = self.place(order).ok()?;
         self.0.remove(place).map(|one| one.elements)
     }
 
     /// Removes the first collection.
-    pub(super) fn pop_first(&mut self) -> Option<(u64, Elements)> {
+    pub(crate) fn pop_first(&mut self) -> Option<(u64, Elements)> {
         self.0.remove(0).map(|one| (one.order, one.elements))
     }
 
     /// See [`Sequence::take_copied`].
-    pub(super) fn take_copied(&mut self) -> usize {
+    pub(crate) fn take_copied(&mut self) -> usize {
         self.0.take_copied()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Elements)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Elements)> {
         self.0.iter().map(|one| (one.order, &one.elements))
     }
 }

@@ -15,7 +15,7 @@ use super::{
     list::{LargeElement, MAX_RUN_BYTES},
     random::Random,
 };
-use crate::{ANY_ELEMENT_ROOM, ValueType, error::Rejection, value_limit::one_large};
+use crate::{ANY_ELEMENT_ROOM, ValueType, command::value_limit::one_large, error::Rejection};
 
 /// What an element takes in an answer besides its bytes.
 const TAKEN_BYTES: usize = 16;

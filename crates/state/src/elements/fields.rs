@@ -1,19 +1,21 @@
 //! The fields of a hash, packed into one value.
 //!
-//! Each field is its name and its value, both with their length in front ([`super::codec`]). Fields
+//! Each field is its name and its value, both with their length in front ([`crate::codec`]). Fields
 //! keep the order in which they were added. Each change copies the value, which is cheap up to a
-//! few kilobytes. A larger hash has [`Elements`](super::Elements).
+//! few kilobytes. A larger hash has [`Elements`](crate::Elements).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{HashEdit, MAX_HASH_FIELDS, MAX_VALUE_BYTES, apply::parse_number, codec::wire::Writer};
-use crate::{error::Rejection, time::UnixMillis};
+use crate::{
+    HashEdit, MAX_HASH_FIELDS, MAX_VALUE_BYTES, apply::parse_number, codec::wire::Writer,
+    error::Rejection, time::UnixMillis,
+};
 
 /// The most bits in the length of a name or a value: enough for the largest write.
 const MAX_LENGTH_BITS: usize = 28;
-const _: () = assert!(super::ValueLimit::MOST.write_bytes() < 1 << MAX_LENGTH_BITS);
+const _: () = assert!(crate::ValueLimit::MOST.write_bytes() < 1 << MAX_LENGTH_BITS);
 
 /// The fields of a hash, in the order in which they were added.
 #[derive(Debug, Clone)]
@@ -39,20 +41,20 @@ impl<'a> Fields<'a> {
     }
 
     /// Whether the value is a hash: one or more fields, and nothing else.
-    pub(super) fn are_valid(value: &[u8]) -> bool {
+    pub(crate) fn are_valid(value: &[u8]) -> bool {
         let mut fields = Fields::new(value);
         fields.by_ref().count() > 0 && fields.rest.is_empty()
     }
 
     /// Whether the value is within the limits of a packed hash, in bytes and in fields. A field has
     /// at least 2 bytes, so a short value needs no count.
-    pub(super) fn are_few(value: &[u8]) -> bool {
+    pub(crate) fn are_few(value: &[u8]) -> bool {
         value.len() <= MAX_VALUE_BYTES
             && (value.len() <= 2 * MAX_HASH_FIELDS || Fields::new(value).count() <= MAX_HASH_FIELDS)
     }
 
     /// The bytes of a packed field.
-    pub(super) fn packed_len(name: &[u8], value: &[u8]) -> usize {
+    pub(crate) fn packed_len(name: &[u8], value: &[u8]) -> usize {
         let varint = |length: usize| (length | 1).ilog2() as usize / 7 + 1;
         varint(name.len()) + name.len() + varint(value.len()) + value.len()
     }
@@ -96,7 +98,7 @@ impl<'a> Field<'a> {
     }
 
     /// The field as a hash has it.
-    pub(super) fn packed(&self) -> &'a [u8] {
+    pub(crate) fn packed(&self) -> &'a [u8] {
         self.packed
     }
 }
@@ -136,19 +138,19 @@ fn put(out: &mut Writer, name: &[u8], value: &[u8]) {
 
 /// The effect of an edit.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Edited {
+pub(crate) struct Edited {
     /// All fields, perhaps none; `None` if nothing changed.
-    pub(super) fields: Option<Bytes>,
+    pub(crate) fields: Option<Bytes>,
     /// The number of these fields.
-    pub(super) count: usize,
-    /// As in [`Outcome::HashEdited`](super::Outcome::HashEdited).
-    pub(super) result: i64,
+    pub(crate) count: usize,
+    /// As in [`Outcome::HashEdited`](crate::Outcome::HashEdited).
+    pub(crate) result: i64,
 }
 
 impl HashEdit {
     /// Applies the edit to a packed hash, which is empty for a missing key. The result may exceed
     /// the limits of a packed hash.
-    pub(super) fn apply(&self, fields: &[u8]) -> Result<Edited, Rejection> {
+    pub(crate) fn apply(&self, fields: &[u8]) -> Result<Edited, Rejection> {
         Ok(match self {
             Self::Set { fields: new, if_absent } => {
                 let exists = || new.iter().any(|(name, _)| find(fields, name).is_some());
@@ -176,7 +178,7 @@ impl HashEdit {
 }
 
 /// The value of a field.
-pub(super) fn find<'a>(fields: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+pub(crate) fn find<'a>(fields: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     Fields::new(fields).find(|field| field.name == name).map(|field| field.value)
 }
 

@@ -15,9 +15,11 @@
 //!
 //! Not here: the edits (`edit`, `hash`), the reads (`query`), and the keys (`keyspace`).
 
+pub(crate) mod collections;
 mod difference;
 mod edit;
 mod expiring;
+pub(crate) mod fields;
 mod hash;
 mod large_field;
 mod list;
@@ -27,6 +29,7 @@ mod query;
 mod random;
 mod reallocate;
 mod score;
+pub(crate) mod stream;
 mod summary;
 
 use std::{borrow::Cow, cmp::Ordering, fmt, ops::Range};
@@ -46,10 +49,12 @@ use self::{
 };
 use super::{
     ValueType,
-    garbage::Dismantle,
     map::{Item, Sequence, Sum},
 };
-use crate::planted::{self, Bug};
+use crate::{
+    machine::garbage::Dismantle,
+    planted::{self, Bug},
+};
 
 pub(super) use difference::ElementEdit;
 pub use edit::{Edit, End, ScoreRule, Take};

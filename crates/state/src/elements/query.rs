@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use super::{Element, Elements, SHARED_BYTES, Score, for_reply, random::Random};
 use crate::{
-    Fields, MAX_TXN_ANSWER_BYTES, METERED_LEVEL, ValueType, error::Rejection, fields::find,
-    time::UnixMillis, value_limit,
+    Fields, MAX_TXN_ANSWER_BYTES, METERED_LEVEL, ValueType, command::value_limit,
+    elements::fields::find, error::Rejection, time::UnixMillis,
 };
 
 /// What an element of an answer costs besides its bytes.

@@ -14,7 +14,7 @@ use std::{cmp::Ordering, fmt, ops::Range, str::FromStr};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Elements, Fields, fields::find};
+use crate::{Elements, Fields, elements::fields::find};
 
 /// The length of an ID in an element.
 const ID_BYTES: usize = 16;

@@ -5,16 +5,16 @@
 //! succeeds there, the leader frees its growth with [`Operation::Evict`]. This is only an aid: the
 //! write itself still evicts whatever it lacks.
 
-use super::{
+use crate::{
     Command, Cost, ENTRY_OVERHEAD_BYTES, LogPosition, MAX_BATCH_BYTES, METERED_LEVEL, Machine,
     Operation, Touched,
     eviction::EVICTION_SLICE,
-    hash::{EntryHash, EntryKind},
     hash_of_key,
+    machine::hash::{EntryHash, EntryKind},
 };
 
 /// The least counted bytes that a full slice of `EVICTION_SLICE` keys frees.
-pub(super) const SLICE_BYTES: u64 = EVICTION_SLICE as u64 * ENTRY_OVERHEAD_BYTES;
+pub(crate) const SLICE_BYTES: u64 = EVICTION_SLICE as u64 * ENTRY_OVERHEAD_BYTES;
 
 /// The evictions before a write.
 #[derive(Debug)]

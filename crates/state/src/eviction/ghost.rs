@@ -15,8 +15,10 @@
 
 use std::sync::Arc;
 
-use super::codec::wire::{Reader, Writer};
-use crate::DecodeError;
+use crate::{
+    DecodeError,
+    codec::wire::{Reader, Writer},
+};
 
 /// Fingerprints per bucket.
 const SLOTS: usize = 8;
@@ -29,7 +31,7 @@ type Chunk = [[u16; SLOTS]; CHUNK_BUCKETS];
 
 /// The table. It is empty until the first eviction.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Ghost {
+pub(crate) struct Ghost {
     /// `None` for a chunk without fingerprints.
     chunks: Vec<Option<Arc<Chunk>>>,
     buckets: u64,
@@ -38,7 +40,7 @@ pub(super) struct Ghost {
 impl Ghost {
     /// Remembers the hash of an evicted key. `resident` is the number of keys in the keyspace: when
     /// it has changed by more than a quarter, the table is resized and loses its content.
-    pub(super) fn put(&mut self, hash: u64, resident: u64) {
+    pub(crate) fn put(&mut self, hash: u64, resident: u64) {
         let wanted = (resident / SLOTS as u64).clamp(1, MAX_BUCKETS);
         if self.buckets == 0 || wanted.abs_diff(self.buckets) > self.buckets / 4 {
             self.resize(wanted);
@@ -51,7 +53,7 @@ impl Ghost {
     }
 
     /// Whether a key with this hash was evicted recently. Forgets the fingerprint.
-    pub(super) fn take(&mut self, hash: u64) -> bool {
+    pub(crate) fn take(&mut self, hash: u64) -> bool {
         if self.buckets == 0 {
             return false;
         }
@@ -77,17 +79,17 @@ impl Ghost {
         (bucket / CHUNK_BUCKETS, bucket % CHUNK_BUCKETS)
     }
 
-    pub(super) fn buckets(&self) -> u64 {
+    pub(crate) fn buckets(&self) -> u64 {
         self.buckets
     }
 
     /// Number of chunks, including empty ones. Each is one section of the snapshot.
-    pub(super) fn chunks(&self) -> usize {
+    pub(crate) fn chunks(&self) -> usize {
         self.chunks.len()
     }
 
     /// Writes the fingerprints of one chunk; nothing if it has none.
-    pub(super) fn encode_chunk(&self, chunk: usize, out: &mut Writer) {
+    pub(crate) fn encode_chunk(&self, chunk: usize, out: &mut Writer) {
         for slot in self.chunks[chunk].iter().flat_map(|chunk| chunk.as_flattened()) {
             out.raw(&slot.to_le_bytes());
         }
@@ -95,17 +97,17 @@ impl Ghost {
 
     /// Creates a table without chunks for [`Self::decode_chunk`]; `None` if there are too many
     /// buckets.
-    pub(super) fn begin(buckets: u64) -> Option<Self> {
+    pub(crate) fn begin(buckets: u64) -> Option<Self> {
         (buckets <= MAX_BUCKETS).then(|| Self { chunks: Vec::new(), buckets })
     }
 
     /// Whether the table has all its chunks. It cannot be used before.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.chunks.len() == (self.buckets as usize).div_ceil(CHUNK_BUCKETS)
     }
 
     /// Reads the next chunk up to the end of `reader`.
-    pub(super) fn decode_chunk(
+    pub(crate) fn decode_chunk(
         &mut self,
         chunk: usize,
         reader: &mut Reader,

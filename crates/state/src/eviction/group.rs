@@ -1,4 +1,4 @@
-//! The group: "default" and the used [databases](super::databases), which share one cap.
+//! The group: "default" and the used [databases](crate::keyspace::databases), which share one cap.
 //!
 //! The group counts as one keyspace when the total cap (max memory) is distributed, and evicts as
 //! one. Its keyspaces are its *members*. SIEVE keeps keys in a queue, numbered by their *order*.
@@ -20,14 +20,17 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{
+use crate::{
     ENTRY_OVERHEAD_BYTES, METERED_LEVEL, Machine, Policy,
-    databases::{BASE_ID, is_database},
-    hash::EntryHash,
-    keyspace::{Keyspace, MARK_MAX, Standing, older_victim},
+    keyspace::{
+        Keyspace, MARK_MAX, Standing,
+        databases::{BASE_ID, is_database},
+        older_victim,
+    },
+    machine::hash::EntryHash,
     map::Record,
+    planted::{self, Bug},
 };
-use crate::planted::{self, Bug};
 
 /// The hands pass at most this many marked keys for one victim. Then the next key is evicted,
 /// whatever its mark.
@@ -37,7 +40,7 @@ const STEPS_PER_REMOVAL: u64 = 64;
 
 /// The state before a command changed the group.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct GroupChange {
+pub(crate) struct GroupChange {
     cap: Option<u64>,
     bytes: u64,
     revision: u64,
@@ -47,10 +50,10 @@ pub(super) struct GroupChange {
 
 /// The group's cap, as a write to one member sees it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SharedCap {
-    pub(super) cap: u64,
+pub(crate) struct SharedCap {
+    pub(crate) cap: u64,
     /// The bytes that the other members cannot evict. They may exceed the cap.
-    pub(super) pinned: u64,
+    pub(crate) pinned: u64,
 }
 
 /// A member that may give victims.
@@ -63,17 +66,17 @@ struct Candidate {
 }
 
 /// What an eviction must still free, and how many keys it may still remove.
-pub(super) struct Demand {
-    pub(super) bytes: u64,
-    pub(super) removals: usize,
+pub(crate) struct Demand {
+    pub(crate) bytes: u64,
+    pub(crate) removals: usize,
 }
 
 /// How full a keyspace is, or the group that it belongs to.
-pub(super) struct Fill {
-    pub(super) cap: u64,
-    pub(super) bytes: u64,
+pub(crate) struct Fill {
+    pub(crate) cap: u64,
+    pub(crate) bytes: u64,
     /// The number of keys that the policy may evict.
-    pub(super) evictable: u64,
+    pub(crate) evictable: u64,
 }
 
 impl Demand {
@@ -94,7 +97,7 @@ fn is_served(keyspace: &Keyspace) -> bool {
 
 impl Machine {
     /// Whether a keyspace shares its cap now, or will with its first write.
-    pub(super) fn is_in_group(&self, id: u32) -> bool {
+    pub(crate) fn is_in_group(&self, id: u32) -> bool {
         is_database(id) || id == 0 && self.has_databases()
     }
 
@@ -114,7 +117,7 @@ impl Machine {
     }
 
     /// How full the keyspace or its group is; `None` without a cap.
-    pub(super) fn fill(&self, id: u32) -> Option<Fill> {
+    pub(crate) fn fill(&self, id: u32) -> Option<Fill> {
         if self.is_in_group(id) {
             let evictable = self.served_members().map(|(_, member)| member.evictable()).sum();
             return Some(Fill { cap: self.group_cap()?, bytes: self.group_bytes(), evictable });
@@ -125,7 +128,7 @@ impl Machine {
 
     /// The keyspaces among which the total cap is distributed, each with the counted bytes under
     /// its cap. "default" stands for the group.
-    pub(super) fn cap_holders(&self) -> impl Iterator<Item = (u32, &Keyspace, u64)> {
+    pub(crate) fn cap_holders(&self) -> impl Iterator<Item = (u32, &Keyspace, u64)> {
         self.keyspaces.range(..BASE_ID).map(|(id, keyspace)| {
             (*id, keyspace, if *id == 0 { self.group_bytes() } else { keyspace.bytes() })
         })
@@ -138,7 +141,7 @@ impl Machine {
 
     /// The most bytes that a member can have, once the others have evicted all that they may.
     /// From [`METERED_LEVEL`] on, also returns the group's cap.
-    pub(super) fn caps_for_writes(&self, id: u32) -> (Option<u64>, Option<SharedCap>) {
+    pub(crate) fn caps_for_writes(&self, id: u32) -> (Option<u64>, Option<SharedCap>) {
         let Some(cap) = self.group_cap() else { return (None, None) };
         let pinned =
             self.bytes_of_others(
@@ -151,17 +154,17 @@ impl Machine {
 
     /// The most bytes that a member can have without an eviction. At least 1, because clients take
     /// 0 for no cap.
-    pub(super) fn cap_without_eviction(&self, id: u32) -> Option<u64> {
+    pub(crate) fn cap_without_eviction(&self, id: u32) -> Option<u64> {
         Some(self.group_cap()?.saturating_sub(self.bytes_of_others(id, Keyspace::bytes)).max(1))
     }
 
     /// Whether the reads of a keyspace should produce access hints because of its group.
-    pub(super) fn group_wants_hints(&self, id: u32) -> bool {
+    pub(crate) fn group_wants_hints(&self, id: u32) -> bool {
         self.is_in_group(id) && self.group_cap().is_some_and(|cap| self.group_bytes() >= cap / 2)
     }
 
     /// Gives the databases the cap in force and the policy of "default".
-    pub(super) fn share_with_databases(&mut self) {
+    pub(crate) fn share_with_databases(&mut self) {
         let Some(default) = self.keyspaces.get(&0) else { return };
         let shared = (default.effective_cap, default.policy);
         for (_, database) in self.keyspaces.range_mut(BASE_ID..) {
@@ -172,7 +175,7 @@ impl Machine {
 
     /// Prepares a member for a command, and inserts it if it is an unused database.
     /// [`Self::leave_group`] must follow.
-    pub(super) fn enter_group(&mut self, id: u32) {
+    pub(crate) fn enter_group(&mut self, id: u32) {
         let (cap, bytes, revision) = (self.group_cap(), self.group_bytes(), self.revision);
         let new = self.new_database(id);
         let change = self.databases.change.get_or_insert(GroupChange {
@@ -192,7 +195,7 @@ impl Machine {
     }
 
     /// Shrinks the group after a command, but keeps the keys that the command has written.
-    pub(super) fn leave_group(&mut self, before: GroupChange, hash: &mut EntryHash) {
+    pub(crate) fn leave_group(&mut self, before: GroupChange, hash: &mut EntryHash) {
         // A command without an effect creates no database.
         if let Some(id) = before.inserted.filter(|_| self.revision == before.revision) {
             self.keyspaces.remove(&id);
@@ -215,14 +218,14 @@ impl Machine {
     }
 
     /// Whether the group is above a lowered cap, and can evict.
-    pub(super) fn group_is_over(&self) -> bool {
+    pub(crate) fn group_is_over(&self) -> bool {
         self.has_databases()
             && self.group_cap().is_some_and(|cap| self.group_bytes() > cap)
             && self.members().any(|(_, member)| is_served(member) && member.has_victims())
     }
 
     /// Removes up to `removals` keys while the group is above a lowered cap.
-    pub(super) fn evict_from_group(&mut self, removals: usize, hash: &mut EntryHash) {
+    pub(crate) fn evict_from_group(&mut self, removals: usize, hash: &mut EntryHash) {
         if let Some(cap) = self.group_cap().filter(|_| self.group_is_over()) {
             let demand = Demand { bytes: self.group_bytes() - cap, removals };
             self.shrink_group(demand, |_| false, hash);
@@ -230,7 +233,7 @@ impl Machine {
     }
 
     /// Removes expired keys, and then victims of the policy.
-    pub(super) fn shrink_group(
+    pub(crate) fn shrink_group(
         &mut self,
         mut demand: Demand,
         spared: impl Fn(&Record) -> bool + Copy,

@@ -13,21 +13,26 @@
 //! the key. An expired field of a hash exists until it is removed: at once, unless thousands expire
 //! in the same moment.
 
+pub(crate) mod early_eviction;
+pub(crate) mod ghost;
+pub(crate) mod group;
+pub(crate) mod surcharge;
+pub(crate) mod victims;
+
 use std::collections::BTreeSet;
 
 use super::{
     Cause, MAX_SESSIONS_BYTES, METERED_LEVEL, Machine, Operation, Policy, SESSIONS_PART,
     TxnOperation,
     apply::{Change, Pass, Shared},
-    databases::{from_hint_id, is_database},
-    early_eviction::SLICE_BYTES,
-    group::SharedCap,
-    hash::{EntryHash, Gone},
     keyspace::{Keyspace, SURELY_SPARED, Standing},
     map::Record,
 };
 use crate::{
     error::Rejection,
+    eviction::{early_eviction::SLICE_BYTES, group::SharedCap},
+    keyspace::databases::{from_hint_id, is_database},
+    machine::hash::{EntryHash, Gone},
     planted::{self, Bug},
     time::UnixMillis,
 };

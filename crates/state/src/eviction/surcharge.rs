@@ -4,13 +4,13 @@
 //! The rounding is an estimate that a release may change, so apply must not depend on it. The
 //! leader reads it, and proposes surcharges (`cluster::rounding`).
 
-use super::{
+use crate::{
     Machine,
     keyspace::{Keyspace, Standing},
 };
 
 /// The feature level from which a keyspace may have a surcharge.
-pub(super) const SURCHARGE_LEVEL: u32 = 5;
+pub(crate) const SURCHARGE_LEVEL: u32 = 5;
 /// A surcharge takes at most the cap divided by this, because the allocator rounds up by at most a
 /// quarter.
 const SURCHARGE_DIVISOR: u64 = 4;
@@ -30,7 +30,7 @@ pub struct KeyspaceRounding {
 
 impl Keyspace {
     /// The part of `cap` that remains for keys once the surcharge is subtracted.
-    pub(super) fn after_surcharge(&self, cap: u64) -> u64 {
+    pub(crate) fn after_surcharge(&self, cap: u64) -> u64 {
         cap - self.surcharge.min(cap / SURCHARGE_DIVISOR)
     }
 }

@@ -8,11 +8,10 @@
 
 use bytes::Bytes;
 
-use super::{
+use crate::{
     Compare, ENTRY_OVERHEAD_BYTES, MAX_BATCH_BYTES, Test, Txn, View, apply::Shared,
-    keyspace::SURELY_SPARED,
+    error::Rejection, keyspace::SURELY_SPARED,
 };
-use crate::error::Rejection;
 
 impl View {
     /// The keys that must be deleted before `txn`, each as a condition that the key is unchanged.

@@ -11,17 +11,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
+use crate::{
     Answer, Elements, Found, MAX_VALUE_BYTES, MAX_WATCHED_RANGES, Machine, PartitionSet, Position,
     ValueType,
-    garbage::Dismantle,
-    history::{KeyChange, WatchedRange},
-    key_event::KeyEvent,
+    history::{KeyChange, WatchedRange, key_event::KeyEvent},
     keyspace::TreeGroup,
-    shards::partitions_at,
-};
-use crate::{
+    machine::garbage::Dismantle,
     planted::{self, Bug},
+    shards::partitions_at,
     threshold,
     time::UnixMillis,
 };
@@ -43,7 +40,7 @@ const SHOWN_HASH_BYTES: u64 = 4 * MAX_VALUE_BYTES as u64;
 
 /// The last changes of a keyspace that has moved to another shard.
 #[derive(Debug)]
-pub(super) struct Departure {
+pub(crate) struct Departure {
     keyspace: u32,
     place: TreeGroup,
     /// The departure has all changes after this position, up to the freeze at `end`.
@@ -117,7 +114,7 @@ fn page(
 impl Machine {
     /// The next page of changes in these ranges after a position. Without `after`, returns only the
     /// current position.
-    pub(super) fn changes(&self, ranges: &[WatchedRange], after: Option<Position>) -> Found {
+    pub(crate) fn changes(&self, ranges: &[WatchedRange], after: Option<Position>) -> Found {
         if ranges.iter().any(|range| self.visible(range.keyspace).is_none()) {
             return Found::NoKeyspace;
         }
@@ -216,7 +213,7 @@ impl Machine {
     }
 
     /// Keeps the last changes of a keyspace that is about to be discarded, if it is frozen.
-    pub(super) fn keep_departure(&mut self, id: u32, place: TreeGroup) {
+    pub(crate) fn keep_departure(&mut self, id: u32, place: TreeGroup) {
         let Some((freeze, keyspace)) = self.freeze_of(id, place).zip(self.visible(id)) else {
             return;
         };
@@ -271,7 +268,7 @@ impl Machine {
     }
 
     /// Forgets the departures whose time is over, and the oldest ones above the limit.
-    pub(super) fn trim_departures(&mut self) {
+    pub(crate) fn trim_departures(&mut self) {
         while let Some(oldest) = self.departures.front()
             && (oldest.until <= self.clock
                 || self.departures.iter().map(|one| one.bytes).sum::<u64>()

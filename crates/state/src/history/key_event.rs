@@ -1,22 +1,22 @@
 //! A change of a key without its values. Keyspace notifications, client-side caches and blocked
 //! clients need no more, so a node keeps such events after the history has dropped the values.
 
-use super::{Cause, KeyChange, Position, Summary, ValueType, map::Record};
+use crate::{Cause, KeyChange, Position, Summary, ValueType, map::Record};
 
 /// A change without its values.
 #[derive(Clone, Copy)]
-pub(super) struct KeyEvent<'a> {
-    pub(super) at: Position,
-    pub(super) keyspace: u32,
+pub(crate) struct KeyEvent<'a> {
+    pub(crate) at: Position,
+    pub(crate) keyspace: u32,
     /// Empty if the keyspace was cleared.
-    pub(super) key: &'a [u8],
-    pub(super) effect: KeyEffect,
+    pub(crate) key: &'a [u8],
+    pub(crate) effect: KeyEffect,
 }
 
 /// What a change has done to its key.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct KeyEffect {
-    pub(super) cause: Cause,
+pub(crate) struct KeyEffect {
+    pub(crate) cause: Cause,
     /// `None` if the key is gone.
     value_type: Option<ValueType>,
     has_ttl: bool,
@@ -25,7 +25,7 @@ pub(super) struct KeyEffect {
 }
 
 impl KeyChange {
-    pub(super) fn event(&self) -> KeyEvent<'_> {
+    pub(crate) fn event(&self) -> KeyEvent<'_> {
         let deadline = self.after.as_ref().and_then(Record::deadline);
         let effect = KeyEffect {
             cause: self.cause,
@@ -41,7 +41,7 @@ impl KeyChange {
 impl KeyEvent<'_> {
     /// Builds a *stub*: the smallest change with this event. Its values are empty, and its versions
     /// and deadlines are 0.
-    pub(super) fn to_stub(self) -> KeyChange {
+    pub(crate) fn to_stub(self) -> KeyChange {
         let KeyEffect { cause, value_type, has_ttl, keeps_ttl } = self.effect;
         let record = |value_type: ValueType| {
             let buffer = &mut Summary::buffer();

@@ -17,6 +17,10 @@
 //! 4. Within an entry, changes that will be beyond that limit keep no values: see
 //!    [`History::shed`].
 
+pub(crate) mod changes;
+pub(crate) mod key_event;
+pub(crate) mod trimmed;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -24,13 +28,17 @@ use triomphe::Arc;
 
 use super::{
     Elements, Extent, MAX_HISTORY_BYTES, PartitionSet, Position, Summary, ValueType, Versioned,
-    garbage::Dismantle,
-    key_event::KeyEvent,
     keyspace::{Keyspace, versioned},
     map::Record,
     partition,
-    prefetch::MOST_RECORDS,
-    trimmed::{Floors, TrimmedKeys},
+};
+use crate::{
+    apply::prefetch::MOST_RECORDS,
+    history::{
+        key_event::KeyEvent,
+        trimmed::{Floors, TrimmedKeys},
+    },
+    machine::garbage::Dismantle,
 };
 
 /// Changes in a chunk. A chunk that a frozen copy shares is copied before it changes.

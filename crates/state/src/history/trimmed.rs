@@ -19,9 +19,9 @@ use std::{
     sync::Arc,
 };
 
-use super::{
+use crate::{
     MAX_KEYSPACES, Position,
-    key_event::{KeyEffect, KeyEvent},
+    history::key_event::{KeyEffect, KeyEvent},
 };
 
 /// The most keys in a chunk.
@@ -32,23 +32,23 @@ const CHUNK_KEY_BYTES: usize = 16 * 1024;
 const MAX_CHUNKS: usize = 32;
 
 /// From this feature level on, the [`Floors`] are replicated state.
-pub(super) const FLOORS_LEVEL: u32 = 5;
+pub(crate) const FLOORS_LEVEL: u32 = 5;
 
 /// For each keyspace, the position after which the history has dropped none of its changes.
 ///
 /// The stored keys cannot show that a keyspace had no changes: a TTL that was set and removed
 /// leaves no trace.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Floors {
+pub(crate) struct Floors {
     /// By keyspace, the last dropped change. All are after `others`.
-    pub(super) own: BTreeMap<u32, Position>,
+    pub(crate) own: BTreeMap<u32, Position>,
     /// The floor of all other keyspaces.
-    pub(super) others: Position,
+    pub(crate) others: Position,
 }
 
 impl Floors {
     /// The same floor for all keyspaces.
-    pub(super) fn from(floor: Position) -> Self {
+    pub(crate) fn from(floor: Position) -> Self {
         Self { own: BTreeMap::new(), others: floor }
     }
 }
@@ -76,7 +76,7 @@ impl Chunk {
 
 /// The keys of the latest dropped changes, the oldest first.
 #[derive(Debug, Clone, Default)]
-pub(super) struct TrimmedKeys {
+pub(crate) struct TrimmedKeys {
     /// The full chunks, the oldest first. Clones of the state share them.
     full: VecDeque<Arc<Chunk>>,
     /// The chunk that takes new changes.
@@ -89,11 +89,11 @@ pub(super) struct TrimmedKeys {
 
 impl TrimmedKeys {
     /// An empty record, which lacks the changes up to these floors.
-    pub(super) fn from(floors: Floors) -> Self {
+    pub(crate) fn from(floors: Floors) -> Self {
         Self { floors: floors.own, floor: floors.others, ..Self::default() }
     }
 
-    pub(super) fn push(&mut self, KeyEvent { at, keyspace, key, effect }: KeyEvent<'_>) {
+    pub(crate) fn push(&mut self, KeyEvent { at, keyspace, key, effect }: KeyEvent<'_>) {
         let Chunk { changes, keys } = &self.open;
         if changes.len() == CHUNK_KEYS || keys.len() + key.len() > CHUNK_KEY_BYTES {
             self.close_chunk();
@@ -124,18 +124,18 @@ impl TrimmedKeys {
     }
 
     /// The position after which all dropped changes of a keyspace are here.
-    pub(super) fn floor_of(&self, keyspace: u32) -> Position {
+    pub(crate) fn floor_of(&self, keyspace: u32) -> Position {
         self.floors.get(&keyspace).copied().unwrap_or(self.floor)
     }
 
     /// Sets the floor of `to` to the last dropped change of `from`, because the recorded keys keep
     /// the old keyspace id.
-    pub(super) fn rename_keyspace(&mut self, from: u32, to: u32) {
+    pub(crate) fn rename_keyspace(&mut self, from: u32, to: u32) {
         self.floors.insert(to, self.last_of(from));
     }
 
     /// The keys after a position.
-    pub(super) fn since(
+    pub(crate) fn since(
         &self,
         position: Position,
     ) -> impl DoubleEndedIterator<Item = KeyEvent<'_>> {

@@ -2,7 +2,7 @@
 //!
 //! Each has a fixed id, which is known before the first write. So a read or a watch of an unused
 //! database needs no log entry: the state answers it as an empty keyspace. The first write inserts
-//! the keyspace. It shares the cap and the policy of "default": see [`super::group`].
+//! the keyspace. It shares the cap and the policy of "default": see [`crate::eviction::group`].
 //!
 //! A created keyspace with such a name takes the database's place, and adopts its keys under an
 //! ordinary id. The fixed id is then refused with `NoKeyspace`, until that keyspace is dropped. So
@@ -16,12 +16,12 @@
 
 use std::sync::LazyLock;
 
-use super::{
-    Cause, Machine, Outcome, PLACEHOLDER_CAP, Policy, group::GroupChange, hash::EntryHash,
-    keyspace::Keyspace,
-};
 use crate::{
+    Cause, Machine, Outcome, PLACEHOLDER_CAP, Policy,
     error::Rejection,
+    eviction::group::GroupChange,
+    keyspace::Keyspace,
+    machine::hash::EntryHash,
     planted::{self, Bug},
 };
 
@@ -30,7 +30,7 @@ pub const DATABASES_LEVEL: u32 = 5;
 /// The number of databases, with "default" as database 0.
 pub const DATABASES: u32 = 16;
 /// The id of a database is this plus its number. No keyspace has the id `u32::MAX`.
-pub(super) const BASE_ID: u32 = u32::MAX - DATABASES;
+pub(crate) const BASE_ID: u32 = u32::MAX - DATABASES;
 /// The id of a database in an access hint is this plus its number. A hint has 16 bits for the id.
 const BASE_HINT: u32 = (1 << 16) - DATABASES;
 
@@ -58,7 +58,7 @@ pub fn is_database(id: u32) -> bool {
 }
 
 /// The id of a keyspace in access hints; `None` if it gets no hints.
-pub(super) fn to_hint_id(id: u32, feature_level: u32) -> Option<u16> {
+pub(crate) fn to_hint_id(id: u32, feature_level: u32) -> Option<u16> {
     match database_number(id) {
         Some(number) => u16::try_from(BASE_HINT + number).ok(),
         None if id > BASE_HINT && feature_level >= DATABASES_LEVEL => None,
@@ -67,7 +67,7 @@ pub(super) fn to_hint_id(id: u32, feature_level: u32) -> Option<u16> {
 }
 
 /// The keyspace with this id in access hints.
-pub(super) fn from_hint_id(id: u32, feature_level: u32) -> u32 {
+pub(crate) fn from_hint_id(id: u32, feature_level: u32) -> u32 {
     match id > BASE_HINT && feature_level >= DATABASES_LEVEL {
         true => BASE_ID + (id - BASE_HINT),
         false => id,
@@ -76,11 +76,11 @@ pub(super) fn from_hint_id(id: u32, feature_level: u32) -> u32 {
 
 /// The machine's bookkeeping for databases. It is derived, so snapshots do not contain it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Databases {
+pub(crate) struct Databases {
     /// One bit for each number that is the name of a created keyspace.
     taken: u16,
     /// Set only while a command changes "default" or a database, which share one cap.
-    pub(super) change: Option<GroupChange>,
+    pub(crate) change: Option<GroupChange>,
 }
 
 impl Machine {
@@ -99,12 +99,12 @@ impl Machine {
     }
 
     /// Whether this is the id of a database, and a created keyspace has taken its place.
-    pub(super) fn is_replaced_database(&self, id: u32) -> bool {
+    pub(crate) fn is_replaced_database(&self, id: u32) -> bool {
         is_database(id) && self.feature_level >= DATABASES_LEVEL && !self.offers_database(id)
     }
 
     /// The databases that have had a write, by id.
-    pub(super) fn used_databases(&self) -> impl Iterator<Item = (&u32, &Keyspace)> + Clone {
+    pub(crate) fn used_databases(&self) -> impl Iterator<Item = (&u32, &Keyspace)> + Clone {
         self.keyspaces.range(BASE_ID..)
     }
 
@@ -114,18 +114,18 @@ impl Machine {
     }
 
     /// Whether any database has had a write.
-    pub(super) fn has_databases(&self) -> bool {
+    pub(crate) fn has_databases(&self) -> bool {
         self.keyspaces.last_key_value().is_some_and(|(id, _)| *id > BASE_ID)
     }
 
     /// The empty keyspace that stands for a database without writes. `None` except on shard 0.
-    pub(super) fn unused_database(&self, id: u32) -> Option<&Keyspace> {
+    pub(crate) fn unused_database(&self, id: u32) -> Option<&Keyspace> {
         let is_unused = self.offers_database(id) && !self.keyspaces.contains_key(&id);
         (is_unused && self.check_shard_zero().is_ok()).then(|| &*EMPTY)
     }
 
     /// The keyspace with which an unused database begins.
-    pub(super) fn new_database(&self, id: u32) -> Option<Keyspace> {
+    pub(crate) fn new_database(&self, id: u32) -> Option<Keyspace> {
         self.unused_database(id)?;
         let (name, default) = (database_number(id)?.to_string(), self.keyspaces.get(&0)?);
         let mut new = Keyspace::new(&name, 0, default.policy, self.feature_level);
@@ -135,7 +135,7 @@ impl Machine {
 
     /// Turns a used database into the created keyspace `id`, which takes over its keys, leases and
     /// history. Returns the keyspace's cap.
-    pub(super) fn adopt_database(
+    pub(crate) fn adopt_database(
         &mut self,
         database: u32,
         id: u32,
@@ -172,7 +172,7 @@ impl Machine {
 
     /// Refuses the name of a database that has keys or leases. This guards the creation of a
     /// keyspace on another shard, which cannot adopt them.
-    pub(super) fn check_nothing_to_adopt(&self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn check_nothing_to_adopt(&self, name: &str) -> Result<(), Rejection> {
         let has_data = |id: u32| {
             self.keyspaces.get(&id).is_some_and(|one| one.keys() > 0 || self.claims.has_any(id))
         };
@@ -183,7 +183,7 @@ impl Machine {
     }
 
     /// Makes a used database an unused one.
-    pub(super) fn drop_database(
+    pub(crate) fn drop_database(
         &mut self,
         id: u32,
         hash: &mut EntryHash,
@@ -204,7 +204,7 @@ impl Machine {
 
     /// Derives which names created keyspaces have. A dropped one keeps its name while other shards
     /// may still serve it.
-    pub(super) fn find_taken_names(&mut self) {
+    pub(crate) fn find_taken_names(&mut self) {
         let is_taken = |number: &u32| {
             let name = number.to_string();
             self.keyspace_id(&name).is_some()
@@ -216,7 +216,7 @@ impl Machine {
 
     /// Updates `taken`. Removes each database whose name a created keyspace has just taken, and
     /// restarts as empty each database whose name has become free.
-    pub(super) fn update_taken_names(&mut self, hash: &mut EntryHash) {
+    pub(crate) fn update_taken_names(&mut self, hash: &mut EntryHash) {
         let before = self.databases.taken;
         self.find_taken_names();
         if self.feature_level < DATABASES_LEVEL || !self.open || self.check_shard_zero().is_err() {
@@ -234,7 +234,7 @@ impl Machine {
     /// Removes a database whose name a keyspace has taken. If it still has keys, this is a
     /// recovered cluster that lacked the adoption. The keyspace then gets the keys of the
     /// partitions that this shard has. The other keys are stale copies, which
-    /// [`RecoveryPreview::stale_keys`](super::RecoveryPreview::stale_keys) reports.
+    /// [`RecoveryPreview::stale_keys`](crate::RecoveryPreview::stale_keys) reports.
     fn replace_database(&mut self, number: u32) {
         let database = BASE_ID + number;
         if !self.keyspaces.contains_key(&database) {
@@ -258,7 +258,7 @@ impl Machine {
     }
 
     /// The first broken invariant of this module.
-    pub(super) fn violation_of_databases(&self) -> Option<&'static str> {
+    pub(crate) fn violation_of_databases(&self) -> Option<&'static str> {
         let is_valid = |(id, one): (&u32, &Keyspace)| {
             database_id(&one.name) == Some(*id)
                 && self.offers_database(*id)

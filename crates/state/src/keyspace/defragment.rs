@@ -6,7 +6,7 @@
 //! change, and each node does this on its own.
 
 use super::{Keyspace, TreeGroup, Trees};
-use crate::{Garbage, Machine, ValueType, garbage::Dismantle};
+use crate::{Garbage, Machine, ValueType, machine::garbage::Dismantle};
 
 /// A slice ends after this many bytes.
 const SLICE_BYTES: usize = 256 * 1024;

@@ -6,7 +6,7 @@
 use super::{Keyspace, TreeGroup, Trees};
 use crate::{
     Elements,
-    collections::Collections,
+    elements::collections::Collections,
     map::{Marks, Record},
 };
 

@@ -24,15 +24,18 @@
 //!
 //! Not here: expiry and making room (`eviction`), and the commands (`apply`).
 
+pub(crate) mod databases;
 mod defragment;
 mod divided;
 mod drain;
 mod merged;
 mod older;
+pub(crate) mod overdue;
 mod trees;
 mod usage;
 mod value_size;
 mod victims;
+pub(crate) mod view;
 
 use std::{borrow::Cow, ops::Bound, sync::Arc};
 
@@ -43,10 +46,14 @@ use self::{
 };
 use super::{
     AccessHint, Elements, Garbage, PartitionSet, Policy, Summary, ValueType, Versioned,
-    databases::to_hint_id, garbage::Dismantle, ghost::Ghost, group::SharedCap, map::Record,
-    partition,
+    map::Record, partition,
 };
-use crate::time::UnixMillis;
+use crate::{
+    eviction::{ghost::Ghost, group::SharedCap},
+    keyspace::databases::to_hint_id,
+    machine::garbage::Dismantle,
+    time::UnixMillis,
+};
 
 pub use {defragment::Defragmentation, value_size::ValueSize};
 pub(super) use {

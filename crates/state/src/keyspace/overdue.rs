@@ -5,8 +5,10 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Elements, Found, Summary, Versioned, View, keyspace::is_live, map::Record};
-use crate::time::UnixMillis;
+use crate::{
+    Answer, Elements, Found, Summary, Versioned, View, keyspace::is_live, map::Record,
+    time::UnixMillis,
+};
 
 impl Answer {
     /// Whether a later clock could hide anything.
@@ -57,13 +59,13 @@ fn hide_fields(value: &mut Option<Versioned>, fields: &mut Elements, clock: Unix
 
 impl View {
     /// Whether the key of a record exists in this view.
-    pub(super) fn shows(&self, record: &Record) -> bool {
+    pub(crate) fn shows(&self, record: &Record) -> bool {
         is_live(record, self.clock)
             && self.overdue_fields(record).is_none_or(|(overdue, fields)| overdue < fields.len())
     }
 
     /// The elements of a record without its hidden fields; `None` if it has no such field.
-    pub(super) fn remaining_fields(&self, record: &Record) -> Option<Elements> {
+    pub(crate) fn remaining_fields(&self, record: &Record) -> Option<Elements> {
         let (overdue, fields) = self.overdue_fields(record)?;
         let mut fields = fields.clone();
         fields.remove_soonest(overdue);
@@ -71,7 +73,7 @@ impl View {
     }
 
     /// The hashes that are hidden only because all their fields are.
-    pub(super) fn emptied_hashes(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn emptied_hashes(&self) -> impl Iterator<Item = &Record> {
         let hashes = self.hides_fields.then(|| self.keyspace.with_expired_fields(self.clock));
         hashes.into_iter().flatten().filter(|hash| is_live(hash, self.clock) && !self.shows(hash))
     }

@@ -8,7 +8,7 @@
 use super::{Arrival, Keyspace, MARK_MAX, SURELY_SPARED, usage::Usage};
 use crate::{
     Elements, Garbage, Summary, ValueType,
-    collections::Collections,
+    elements::collections::Collections,
     map::{DeadlineIndex, OrderQueue, Record, RecordMap},
 };
 

@@ -7,12 +7,12 @@
 
 use std::{borrow::Cow, ops::Bound};
 
-use super::{
+use crate::{
     Elements, PartitionSet, ValueType, Versioned,
     keyspace::{Keyspace, is_live, versioned},
-    leases::Leases,
+    machine::leases::Leases,
+    time::UnixMillis,
 };
-use crate::time::UnixMillis;
 
 /// All keys of a keyspace as of one revision and one clock. The clock matters because keys also
 /// expire between revisions. Views are cheap to make and to clone, but they keep old values in
@@ -20,22 +20,22 @@ use crate::time::UnixMillis;
 #[derive(Debug, Clone)]
 pub struct View {
     /// The keyspace's id.
-    pub(super) id: u32,
-    pub(super) keyspace: Keyspace,
+    pub(crate) id: u32,
+    pub(crate) keyspace: Keyspace,
     /// `None` unless the keyspace is spread. Otherwise the value of `has_slot_rule`.
-    pub(super) slot_rule: Option<bool>,
+    pub(crate) slot_rule: Option<bool>,
     /// The lock leases and the fill leases.
-    pub(super) claims: Leases,
-    pub(super) feature_level: u32,
-    pub(super) value_limit: super::ValueLimit,
-    pub(super) revision: u64,
+    pub(crate) claims: Leases,
+    pub(crate) feature_level: u32,
+    pub(crate) value_limit: crate::ValueLimit,
+    pub(crate) revision: u64,
     /// Decides which keys exist.
-    pub(super) clock: UnixMillis,
+    pub(crate) clock: UnixMillis,
     /// The time from which a transaction counts TTLs.
-    pub(super) ttl_clock: UnixMillis,
+    pub(crate) ttl_clock: UnixMillis,
     /// Whether `clock` is ahead of the state's clock, so that the view itself must hide the hash
     /// fields that have expired in between.
-    pub(super) hides_fields: bool,
+    pub(crate) hides_fields: bool,
 }
 
 /// A range of keys: all that begin with `prefix` and lie between the bounds.
@@ -57,7 +57,7 @@ impl Default for Range<'_> {
 
 impl View {
     /// The same view without its keys.
-    pub(super) fn without_keys(&self) -> Self {
+    pub(crate) fn without_keys(&self) -> Self {
         let claims = self.claims.clone();
         Self { keyspace: self.keyspace.empty_like(), claims, ..*self }
     }
@@ -256,7 +256,7 @@ fn is_empty(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
 }
 
 /// The first key after all keys with this prefix; `None` if there is none.
-pub(super) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut after = prefix[..=last].to_vec();
     after[last] += 1;
@@ -266,7 +266,7 @@ pub(super) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
 /// One key of [`View::into_entries`].
 #[derive(Debug)]
 pub struct OwnedEntry {
-    record: super::map::Record,
+    record: crate::map::Record,
     /// Its elements; `None` for a string or a packed hash.
     pub elements: Option<Elements>,
 }
@@ -280,7 +280,7 @@ impl OwnedEntry {
 
 /// One key of a view.
 #[derive(Debug, Clone, Copy)]
-pub struct ViewEntry<'a>(&'a super::map::Record);
+pub struct ViewEntry<'a>(&'a crate::map::Record);
 
 impl<'a> ViewEntry<'a> {
     /// The key.

@@ -1,13 +1,13 @@
 //! Data that the state no longer uses, and that is slow to free.
 //!
 //! Freeing a million elements takes a tenth of a second, and nobody can read or write while the
-//! state's lock is held. So [`Machine::apply`](super::Machine::apply) only moves such data here,
+//! state's lock is held. So [`Machine::apply`](crate::Machine::apply) only moves such data here,
 //! and the caller frees it without the lock, in small steps.
 
 use std::fmt;
 
 /// A structure that can be freed in small steps.
-pub(super) trait Dismantle: Send + Sync {
+pub(crate) trait Dismantle: Send + Sync {
     /// Frees it. Calls `rest` after each step of some microseconds, so the caller can pause.
     fn dismantle(self: Box<Self>, rest: &mut dyn FnMut());
 }
@@ -21,12 +21,12 @@ pub struct Garbage {
 
 impl Garbage {
     /// Adds data of about this size.
-    pub(super) fn add(&mut self, bytes: u64, part: impl Dismantle + 'static) {
+    pub(crate) fn add(&mut self, bytes: u64, part: impl Dismantle + 'static) {
         self.parts.push(Box::new(part));
         self.bytes += bytes;
     }
 
-    pub(super) fn append(&mut self, mut more: Self) {
+    pub(crate) fn append(&mut self, mut more: Self) {
         self.parts.append(&mut more.parts);
         self.bytes += more.bytes;
     }

@@ -7,11 +7,12 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{BootRecord, Lease, LeaseKind, LogPosition, Stamp, ValueType, map::Record};
-use crate::time::UnixMillis;
+use crate::{
+    BootRecord, Lease, LeaseKind, LogPosition, Stamp, ValueType, map::Record, time::UnixMillis,
+};
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum EntryKind {
+pub(crate) enum EntryKind {
     Blank = 0,
     Commands = 1,
     Membership = 2,
@@ -43,17 +44,17 @@ const SHARED: u8 = 19;
 
 /// The reason why a key was removed without a command to delete it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Gone {
+pub(crate) enum Gone {
     Expired,
     Evicted,
 }
 
 /// Computes the state hash after one entry. Apply calls a method for each change that it makes.
 #[derive(Clone)]
-pub(super) struct EntryHash(Xxh3);
+pub(crate) struct EntryHash(Xxh3);
 
 impl EntryHash {
-    pub(super) fn new(before: u64, at: LogPosition, kind: EntryKind) -> Self {
+    pub(crate) fn new(before: u64, at: LogPosition, kind: EntryKind) -> Self {
         let mut hash = Self(Xxh3::new());
         hash.number(before);
         hash.number(at.term);
@@ -62,7 +63,7 @@ impl EntryHash {
         hash
     }
 
-    pub(super) fn stamp(&mut self, stamp: &Stamp) {
+    pub(crate) fn stamp(&mut self, stamp: &Stamp) {
         self.0.update(&stamp.now.0.to_le_bytes());
         self.number(stamp.access_hints.len() as u64);
         for hint in &stamp.access_hints {
@@ -70,7 +71,7 @@ impl EntryHash {
         }
     }
 
-    pub(super) fn set(
+    pub(crate) fn set(
         &mut self,
         key: &[u8],
         value: &[u8],
@@ -91,7 +92,7 @@ impl EntryHash {
     }
 
     /// A part of a string was overwritten. What it had before follows from earlier changes.
-    pub(super) fn overwritten(&mut self, key: &[u8], at: usize, part: &[u8], revision: u64) {
+    pub(crate) fn overwritten(&mut self, key: &[u8], at: usize, part: &[u8], revision: u64) {
         self.0.update(&[OVERWRITTEN]);
         self.number(revision);
         self.bytes(key);
@@ -100,7 +101,7 @@ impl EntryHash {
     }
 
     /// A key got the value and the deadline of another one. Both follow from earlier changes.
-    pub(super) fn shared(&mut self, key: &[u8], source: &Record, revision: u64) {
+    pub(crate) fn shared(&mut self, key: &[u8], source: &Record, revision: u64) {
         self.0.update(&[SHARED]);
         self.number(revision);
         self.bytes(key);
@@ -109,14 +110,14 @@ impl EntryHash {
         self.number(source.value().len() as u64);
     }
 
-    pub(super) fn retimed(&mut self, key: &[u8], deadline: Option<UnixMillis>, revision: u64) {
+    pub(crate) fn retimed(&mut self, key: &[u8], deadline: Option<UnixMillis>, revision: u64) {
         self.0.update(&[RETIMED, u8::from(deadline.is_some())]);
         self.number(revision);
         self.bytes(key);
         self.0.update(&deadline.unwrap_or_default().0.to_le_bytes());
     }
 
-    pub(super) fn gone(&mut self, why: Gone, keyspace: u32, key: &[u8], revision: u64) {
+    pub(crate) fn gone(&mut self, why: Gone, keyspace: u32, key: &[u8], revision: u64) {
         self.0.update(&[match why {
             Gone::Expired => EXPIRED,
             Gone::Evicted => EVICTED,
@@ -128,69 +129,69 @@ impl EntryHash {
 
     /// A change of the keyspace, described by `what`. An empty `what` says that the following
     /// changes are in this keyspace and not in "default".
-    pub(super) fn keyspace(&mut self, id: u32, what: &[u8]) {
+    pub(crate) fn keyspace(&mut self, id: u32, what: &[u8]) {
         self.0.update(&[KEYSPACE]);
         self.number(id.into());
         self.bytes(what);
     }
 
     /// A session was opened, closed or used, as `what` describes.
-    pub(super) fn session(&mut self, session: u64, what: &[u8]) {
+    pub(crate) fn session(&mut self, session: u64, what: &[u8]) {
         self.0.update(&[SESSION]);
         self.number(session);
         self.bytes(what);
     }
 
     /// A lease was granted, renewed or released. A write that ends a fill lease implies that end.
-    pub(super) fn claimed(&mut self, kind: LeaseKind, name: &[u8], claim: Lease) {
+    pub(crate) fn claimed(&mut self, kind: LeaseKind, name: &[u8], claim: Lease) {
         self.0.update(&[CLAIMED, kind as u8]);
         self.bytes(name);
         self.number(claim.token);
         self.0.update(&claim.deadline.0.to_le_bytes());
     }
 
-    pub(super) fn limits(&mut self, cap: u64, budget: u64) {
+    pub(crate) fn limits(&mut self, cap: u64, budget: u64) {
         self.0.update(&[LIMITS]);
         self.number(cap);
         self.number(budget);
     }
 
-    pub(super) fn level(&mut self, level: u32) {
+    pub(crate) fn level(&mut self, level: u32) {
         self.0.update(&[LEVEL]);
         self.number(level.into());
     }
 
     /// The revision was raised without a change.
-    pub(super) fn raised(&mut self, revision: u64) {
+    pub(crate) fn raised(&mut self, revision: u64) {
         self.0.update(&[RAISED]);
         self.number(revision);
     }
 
-    pub(super) fn removed(&mut self, key: &[u8], revision: u64) {
+    pub(crate) fn removed(&mut self, key: &[u8], revision: u64) {
         self.0.update(&[REMOVED]);
         self.number(revision);
         self.bytes(key);
     }
 
     /// All keys of a keyspace were deleted at once.
-    pub(super) fn cleared(&mut self, keyspace: u32, revision: u64) {
+    pub(crate) fn cleared(&mut self, keyspace: u32, revision: u64) {
         self.0.update(&[CLEARED]);
         self.number(keyspace.into());
         self.number(revision);
     }
 
     /// The table of shards has changed.
-    pub(super) fn shards(&mut self, table: &[u8], revision: u64) {
+    pub(crate) fn shards(&mut self, table: &[u8], revision: u64) {
         self.0.update(&[SHARDS]);
         self.number(revision);
         self.bytes(table);
     }
 
-    pub(super) fn opened(&mut self) {
+    pub(crate) fn opened(&mut self) {
         self.0.update(&[OPENED]);
     }
 
-    pub(super) fn booted(&mut self, name: &str, boot: &BootRecord) {
+    pub(crate) fn booted(&mut self, name: &str, boot: &BootRecord) {
         self.0.update(&[BOOTED]);
         self.bytes(name.as_bytes());
         self.number(boot.raft_id);
@@ -199,12 +200,12 @@ impl EntryHash {
         self.number(boot.nonce);
     }
 
-    pub(super) fn bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.0.update(bytes);
     }
 
-    pub(super) fn finish(self) -> u64 {
+    pub(crate) fn finish(self) -> u64 {
         self.0.digest()
     }
 

@@ -17,17 +17,16 @@
 
 use std::ops::Bound;
 
-use super::{
+use crate::{
     MAX_KEY_BYTES, PartitionSet, ValueType,
-    keyspace::{Keyspace, is_live},
+    keyspace::{Keyspace, is_live, view::after_prefix},
     map::{DeadlineIndex, Record, RecordMap},
     partition,
-    view::after_prefix,
+    time::UnixMillis,
 };
-use crate::time::UnixMillis;
 
 /// The longest place of a claim: keyspace, kind, length, name and token.
-pub(super) const MAX_PLACE_BYTES: usize = 4 + 1 + 2 + MAX_KEY_BYTES + 8;
+pub(crate) const MAX_PLACE_BYTES: usize = 4 + 1 + 2 + MAX_KEY_BYTES + 8;
 
 /// What a client claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +48,7 @@ pub struct Lease {
 
 /// All claims. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Leases {
+pub(crate) struct Leases {
     map: RecordMap,
     deadlines: DeadlineIndex,
     bytes: u64,
@@ -57,7 +56,7 @@ pub(super) struct Leases {
 
 /// A frozen copy of all claims.
 #[derive(Debug, Clone)]
-pub struct AllLeases(pub(super) Leases);
+pub struct AllLeases(pub(crate) Leases);
 
 impl AllLeases {
     /// The tokens of all claims, also of those that have just ended.
@@ -69,10 +68,10 @@ impl AllLeases {
 /// The start of a claim's place: the keyspace, the kind, and the name. A lock's claims append their
 /// tokens, which sorts its queue. So the name of a lock needs its length before it.
 #[derive(Debug, Clone)]
-pub(super) struct LeaseKey(Vec<u8>);
+pub(crate) struct LeaseKey(Vec<u8>);
 
 impl LeaseKey {
-    pub(super) fn new(keyspace: u32, kind: LeaseKind, name: &[u8]) -> Self {
+    pub(crate) fn new(keyspace: u32, kind: LeaseKind, name: &[u8]) -> Self {
         let mut place = Vec::with_capacity(16 + name.len());
         place.extend(keyspace.to_be_bytes());
         place.push(kind as u8);
@@ -89,7 +88,7 @@ impl LeaseKey {
 }
 
 /// Whether the claim at a place belongs to one of these partitions of a keyspace.
-pub(super) fn is_claim_of(place: &[u8], keyspace: u32, partitions: PartitionSet) -> bool {
+pub(crate) fn is_claim_of(place: &[u8], keyspace: u32, partitions: PartitionSet) -> bool {
     let Some(rest) = place.strip_prefix(&keyspace.to_be_bytes()) else { return false };
     let name = match rest {
         [kind, name @ ..] if *kind == LeaseKind::Fill as u8 => name,
@@ -101,32 +100,32 @@ pub(super) fn is_claim_of(place: &[u8], keyspace: u32, partitions: PartitionSet)
 }
 
 impl Leases {
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.map.len() == 0
     }
 
     /// The same as [`Self::iter`], for a frozen copy.
-    pub(super) fn into_records(self) -> impl Iterator<Item = Record> {
+    pub(crate) fn into_records(self) -> impl Iterator<Item = Record> {
         self.map.into_records()
     }
 
     /// All claims, in the order of their places.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
         self.map.iter()
     }
 
     /// The right to fill a key, if a client has it.
-    pub(super) fn fill(&self, keyspace: u32, key: &[u8], clock: UnixMillis) -> Option<Lease> {
+    pub(crate) fn fill(&self, keyspace: u32, key: &[u8], clock: UnixMillis) -> Option<Lease> {
         let found = self.map.get(&LeaseKey::new(keyspace, LeaseKind::Fill, key).0)?;
         claim(found, clock)
     }
 
     /// The claim that holds a lock.
-    pub(super) fn holder(&self, keyspace: u32, name: &[u8], clock: UnixMillis) -> Option<Lease> {
+    pub(crate) fn holder(&self, keyspace: u32, name: &[u8], clock: UnixMillis) -> Option<Lease> {
         let place = LeaseKey::new(keyspace, LeaseKind::Lock, name);
         let end = place.of_lock(u64::MAX);
         let queue = self.map.range(Bound::Included(&place.0), Bound::Included(&end));
@@ -135,7 +134,7 @@ impl Leases {
 
     /// Removes the ended claims at the front of a lock's queue. Each change of a lock does so
     /// first, so that it never passes over many.
-    pub(super) fn settle(&mut self, keyspace: u32, name: &[u8], clock: UnixMillis) {
+    pub(crate) fn settle(&mut self, keyspace: u32, name: &[u8], clock: UnixMillis) {
         let place = LeaseKey::new(keyspace, LeaseKind::Lock, name);
         let end = place.of_lock(u64::MAX);
         loop {
@@ -148,7 +147,7 @@ impl Leases {
     }
 
     /// A claim to a lock, whether it holds the lock or waits.
-    pub(super) fn of_lock(
+    pub(crate) fn of_lock(
         &self,
         keyspace: u32,
         name: &[u8],
@@ -160,14 +159,14 @@ impl Leases {
     }
 
     /// Adds a claim, or changes its deadline.
-    pub(super) fn put(&mut self, keyspace: u32, kind: LeaseKind, name: &[u8], new: Lease) {
+    pub(crate) fn put(&mut self, keyspace: u32, kind: LeaseKind, name: &[u8], new: Lease) {
         let place = LeaseKey::new(keyspace, kind, name);
         let place = if kind == LeaseKind::Lock { place.of_lock(new.token) } else { place.0 };
         self.insert(&place, new);
     }
 
     /// Adds a claim at its place, as a snapshot has it.
-    pub(super) fn insert(&mut self, place: &[u8], Lease { token, deadline }: Lease) {
+    pub(crate) fn insert(&mut self, place: &[u8], Lease { token, deadline }: Lease) {
         self.take(place);
         let record = Record::new(place, b"", ValueType::String, token, Some(deadline.0), 0);
         self.bytes += Keyspace::counted(place.len());
@@ -176,17 +175,17 @@ impl Leases {
     }
 
     /// Ends the right to fill a key. Returns whether a client had it.
-    pub(super) fn end_fill(&mut self, keyspace: u32, key: &[u8]) -> bool {
+    pub(crate) fn end_fill(&mut self, keyspace: u32, key: &[u8]) -> bool {
         !self.is_empty() && self.take(&LeaseKey::new(keyspace, LeaseKind::Fill, key).0)
     }
 
     /// Ends a claim to a lock.
-    pub(super) fn end_lock(&mut self, keyspace: u32, name: &[u8], token: u64) {
+    pub(crate) fn end_lock(&mut self, keyspace: u32, name: &[u8], token: u64) {
         self.take(&LeaseKey::new(keyspace, LeaseKind::Lock, name).of_lock(token));
     }
 
     /// The keys with a prefix that a client may fill, from a bound on.
-    pub(super) fn fills(
+    pub(crate) fn fills(
         &self,
         keyspace: u32,
         prefix: &[u8],
@@ -202,18 +201,18 @@ impl Leases {
         range.map(move |record| &record.key()[skipped..])
     }
 
-    pub(super) fn is_due(&self, now: UnixMillis) -> bool {
+    pub(crate) fn is_due(&self, now: UnixMillis) -> bool {
         self.deadlines.first().is_some_and(|first| !is_live(first, now))
     }
 
     /// Removes the claim with the earliest deadline if it has ended.
-    pub(super) fn expire_first(&mut self, clock: UnixMillis) -> bool {
+    pub(crate) fn expire_first(&mut self, clock: UnixMillis) -> bool {
         let first = self.deadlines.first().filter(|first| !is_live(first, clock)).cloned();
         first.is_some_and(|first| self.take(first.key()))
     }
 
     /// The claims in some partitions of a keyspace that differ from an earlier copy, as (old, new).
-    pub(super) fn changes_since<'a>(
+    pub(crate) fn changes_since<'a>(
         &'a self,
         earlier: &'a Self,
         keyspace: u32,
@@ -231,12 +230,12 @@ impl Leases {
     }
 
     /// Whether a keyspace has a claim.
-    pub(super) fn has_any(&self, keyspace: u32) -> bool {
+    pub(crate) fn has_any(&self, keyspace: u32) -> bool {
         self.of_keyspace(keyspace).next().is_some()
     }
 
     /// Gives all claims of a keyspace to another one.
-    pub(super) fn rename_keyspace(&mut self, from: u32, to: u32) {
+    pub(crate) fn rename_keyspace(&mut self, from: u32, to: u32) {
         for record in self.of_keyspace(from).cloned().collect::<Vec<_>>() {
             self.take(record.key());
             let place = [&to.to_be_bytes(), &record.key()[size_of::<u32>()..]].concat();
@@ -246,7 +245,7 @@ impl Leases {
     }
 
     /// Removes all claims in some partitions of a keyspace.
-    pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) {
+    pub(crate) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) {
         let own = self.of_keyspace(keyspace);
         let own: Vec<Record> =
             own.filter(|one| is_claim_of(one.key(), keyspace, partitions)).cloned().collect();
@@ -256,7 +255,7 @@ impl Leases {
     }
 
     /// Removes the claim at a place. Returns whether it existed.
-    pub(super) fn take(&mut self, place: &[u8]) -> bool {
+    pub(crate) fn take(&mut self, place: &[u8]) -> bool {
         let Some(record) = self.map.remove(place) else { return false };
         self.deadlines.remove(&record);
         self.bytes -= Keyspace::counted(place.len());
@@ -264,7 +263,7 @@ impl Leases {
     }
 
     /// The first broken invariant.
-    pub(super) fn violation(&self, revision: u64) -> Option<&'static str> {
+    pub(crate) fn violation(&self, revision: u64) -> Option<&'static str> {
         if self.iter().any(|record| record.version() == 0 || record.version() > revision) {
             return Some("a claim has a token above the revision");
         }

@@ -66,7 +66,7 @@ impl Membership {
     }
 
     /// The canonical form for encoding: ids ascending, without duplicates.
-    pub(super) fn normalized(mut self) -> Self {
+    pub(crate) fn normalized(mut self) -> Self {
         for config in &mut self.configs {
             config.sort_unstable();
             config.dedup();

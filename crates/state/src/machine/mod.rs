@@ -4,6 +4,13 @@
 //! that are *derived* follow from the others or are local bookkeeping, so snapshots omit them. A
 //! *cap* is a max memory, the *budget* is the usable memory, and *claims* are leases.
 
+pub(crate) mod garbage;
+pub(crate) mod hash;
+pub(crate) mod leases;
+pub(crate) mod level;
+pub(crate) mod membership;
+pub(crate) mod sessions;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -15,19 +22,22 @@ use super::{
     MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MemberNode, Membership, Operation, Policy, Position,
     Query, ShardTable, Stamp, ValueLimit, View,
     apply::Meter,
-    assembly::Assembly,
-    changes::Departure,
     codec::encode_membership,
-    databases::{Databases, is_database},
-    hash::{EntryHash, EntryKind},
     highest_level,
     history::History,
     keyspace::{Keyspace, Standing, versioned},
-    leases::{AllLeases, Leases},
-    sessions::Sessions,
-    staged::Staged,
 };
-use crate::time::UnixMillis;
+use crate::{
+    apply::{assembly::Assembly, staged::Staged},
+    history::changes::Departure,
+    keyspace::databases::{Databases, is_database},
+    machine::{
+        hash::{EntryHash, EntryKind},
+        leases::{AllLeases, Leases},
+        sessions::Sessions,
+    },
+    time::UnixMillis,
+};
 
 /// The replicated state. Nodes that applied the same entries hold the same state and write
 /// identical snapshots.

@@ -31,8 +31,8 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Applied, MAX_SESSION_OUTCOMES, MAX_SESSIONS, SessionId, SessionInfo, codec};
 use crate::{
+    Applied, MAX_SESSION_OUTCOMES, MAX_SESSIONS, SessionId, SessionInfo, codec,
     error::{Bounded, Rejection},
     time::UnixMillis,
 };
@@ -40,7 +40,7 @@ use crate::{
 /// The number of buckets.
 const BUCKETS: u64 = 64;
 /// The number of closed sessions that are remembered, so that no late message reopens one.
-pub(super) const MAX_CLOSED: usize = 4096;
+pub(crate) const MAX_CLOSED: usize = 4096;
 /// The deadline moves only if it changes by more than this fraction of the idle time (1/16). So
 /// most writes leave the index of deadlines alone.
 const DEADLINE_SLACK_DIVISOR: i64 = 16;
@@ -52,19 +52,19 @@ const OUTCOME_BYTES: u64 = 96;
 
 /// One client's session.
 #[derive(Debug, Clone)]
-pub(super) struct Session {
+pub(crate) struct Session {
     /// The session expires after this time without use.
-    pub(super) idle_ms: u64,
-    pub(super) deadline: UnixMillis,
+    pub(crate) idle_ms: u64,
+    pub(crate) deadline: UnixMillis,
     /// Sequences below it are acknowledged, and their outcomes are forgotten.
-    pub(super) floor: u64,
+    pub(crate) floor: u64,
     /// Encoded outcomes by sequence.
-    pub(super) outcomes: BTreeMap<u64, Box<[u8]>>,
+    pub(crate) outcomes: BTreeMap<u64, Box<[u8]>>,
 }
 
 /// The session table. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone)]
-pub(super) struct Sessions {
+pub(crate) struct Sessions {
     /// The sessions by id, in buckets.
     buckets: Vec<Arc<BTreeMap<u64, Arc<Session>>>>,
     /// The deadline and the id of each session.
@@ -74,7 +74,7 @@ pub(super) struct Sessions {
     /// of shards.
     follows: bool,
     /// The last sessions that shard 0 has closed, the oldest first.
-    pub(super) closed: Arc<VecDeque<u64>>,
+    pub(crate) closed: Arc<VecDeque<u64>>,
 }
 
 impl Default for Sessions {
@@ -85,22 +85,22 @@ impl Default for Sessions {
 }
 
 /// Whether a command was applied before.
-pub(super) enum SessionLookup {
+pub(crate) enum SessionLookup {
     Applied(Applied),
     New,
 }
 
 impl Sessions {
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.due.len() as u64
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// All sessions, by ascending id.
-    pub(super) fn all(&self) -> Vec<(u64, Arc<Session>)> {
+    pub(crate) fn all(&self) -> Vec<(u64, Arc<Session>)> {
         let mut all: Vec<_> = self
             .buckets
             .iter()
@@ -112,7 +112,7 @@ impl Sessions {
     }
 
     /// All sessions, as operators see them.
-    pub(super) fn list(&self) -> Vec<SessionInfo> {
+    pub(crate) fn list(&self) -> Vec<SessionInfo> {
         let info = |(id, session): (u64, Arc<Session>)| SessionInfo {
             id,
             idle_ms: session.idle_ms,
@@ -125,7 +125,7 @@ impl Sessions {
 
     /// Opens a session, unless its id is taken, or the table has [`MAX_SESSIONS`] or has reached
     /// `limit` bytes.
-    pub(super) fn open(
+    pub(crate) fn open(
         &mut self,
         id: u64,
         idle_ms: u64,
@@ -144,7 +144,7 @@ impl Sessions {
     }
 
     /// Inserts a session. Returns `false` if the id is taken.
-    pub(super) fn put(&mut self, id: u64, session: Session) -> bool {
+    pub(crate) fn put(&mut self, id: u64, session: Session) -> bool {
         let bucket = self.bucket(id);
         if bucket.contains_key(&id) {
             return false;
@@ -158,7 +158,7 @@ impl Sessions {
 
     /// Adds an outcome from a snapshot. Returns `false` if the session does not exist or the
     /// outcome is out of order.
-    pub(super) fn put_outcome(&mut self, id: u64, sequence: u64, outcome: &[u8]) -> bool {
+    pub(crate) fn put_outcome(&mut self, id: u64, sequence: u64, outcome: &[u8]) -> bool {
         let Some(session) = self.bucket(id).get_mut(&id) else { return false };
         let session = Arc::make_mut(session);
         let follows = sequence >= session.floor
@@ -171,7 +171,7 @@ impl Sessions {
     }
 
     /// The most outcomes that any session has.
-    pub(super) fn outcomes_of_largest(&self) -> usize {
+    pub(crate) fn outcomes_of_largest(&self) -> usize {
         self.buckets
             .iter()
             .flat_map(|bucket| bucket.values())
@@ -181,7 +181,7 @@ impl Sessions {
     }
 
     /// Removes a session. Returns whether it existed.
-    pub(super) fn close(&mut self, id: u64) -> bool {
+    pub(crate) fn close(&mut self, id: u64) -> bool {
         let Some(session) = self.bucket(id).remove(&id) else { return false };
         self.bytes -= bytes_of(&session);
         Arc::make_mut(&mut self.due).remove(&(session.deadline, id));
@@ -189,19 +189,19 @@ impl Sessions {
     }
 
     /// Whether a session has expired, and waits for its removal.
-    pub(super) fn is_due(&self, clock: UnixMillis) -> bool {
+    pub(crate) fn is_due(&self, clock: UnixMillis) -> bool {
         !self.follows && self.due.first().is_some_and(|(deadline, _)| *deadline <= clock)
     }
 
     /// Removes the session that expired first, if any, and returns its id.
-    pub(super) fn expire_next_session(&mut self, clock: UnixMillis) -> Option<u64> {
+    pub(crate) fn expire_next_session(&mut self, clock: UnixMillis) -> Option<u64> {
         let (deadline, id) = *self.due.first()?;
         (!self.follows && deadline <= clock && self.close(id)).then_some(id)
     }
 
     /// Looks up a command, forgets acknowledged outcomes and extends the session's deadline.
     /// Rejects a new command if all sessions together have reached `limit` bytes.
-    pub(super) fn look_up(
+    pub(crate) fn look_up(
         &mut self,
         id: SessionId,
         clock: UnixMillis,
@@ -247,7 +247,7 @@ impl Sessions {
     }
 
     /// Stores the encoded outcome of a command that [`Self::look_up`] has found to be new.
-    pub(super) fn keep(&mut self, id: SessionId, outcome: &[u8]) {
+    pub(crate) fn keep(&mut self, id: SessionId, outcome: &[u8]) {
         self.bytes += counted(outcome);
         let session =
             self.bucket(id.session).get_mut(&id.session).expect("the session was looked up before");
@@ -259,7 +259,7 @@ impl Sessions {
     }
 
     /// The first broken invariant.
-    pub(super) fn violation(&self) -> Option<&'static str> {
+    pub(crate) fn violation(&self) -> Option<&'static str> {
         let all = self.all();
         if all.iter().map(|(_, one)| bytes_of(one)).sum::<u64>() != self.bytes {
             return Some("the sessions' bytes do not match their count");
@@ -287,16 +287,16 @@ impl Session {
 
 /// The methods for an installation with several shards.
 impl Sessions {
-    pub(super) fn follow_first_shard(&mut self, follows: bool) {
+    pub(crate) fn follow_first_shard(&mut self, follows: bool) {
         self.follows = follows;
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<&Session> {
+    pub(crate) fn get(&self, id: u64) -> Option<&Session> {
         self.buckets[(id % BUCKETS) as usize].get(&id).map(|session| &**session)
     }
 
     /// Opens a session of shard 0, unless it is here already.
-    pub(super) fn adopt(
+    pub(crate) fn adopt(
         &mut self,
         id: u64,
         idle_ms: u64,
@@ -313,7 +313,7 @@ impl Sessions {
     }
 
     /// Closes a session of shard 0 for good.
-    pub(super) fn forget(&mut self, id: u64) {
+    pub(crate) fn forget(&mut self, id: u64) {
         self.close(id);
         let closed = Arc::make_mut(&mut self.closed);
         closed.drain(..(closed.len() + 1).saturating_sub(MAX_CLOSED));
@@ -322,7 +322,7 @@ impl Sessions {
 
     /// On shard 0, extends a live session that another shard uses: it lasts at least `left_ms` from
     /// now, but at most its idle time.
-    pub(super) fn prolong(&mut self, id: u64, left_ms: u64, clock: UnixMillis) {
+    pub(crate) fn prolong(&mut self, id: u64, left_ms: u64, clock: UnixMillis) {
         let Some(session) = self.bucket(id).get_mut(&id) else { return };
         let before = session.deadline;
         let deadline = UnixMillis(clock.0.saturating_add_unsigned(left_ms.min(session.idle_ms)));
@@ -336,7 +336,7 @@ impl Sessions {
 
     /// Adopts a session that arrives with a moving keyspace. If the table is full, the session is
     /// closed here for good, because a later adoption would lack its outcomes.
-    pub(super) fn merge(&mut self, id: u64, idle_ms: u64, floor: u64, clock: UnixMillis) {
+    pub(crate) fn merge(&mut self, id: u64, idle_ms: u64, floor: u64, clock: UnixMillis) {
         if let Err(Rejection::TooMany { .. }) = self.adopt(id, idle_ms, clock, u64::MAX) {
             self.forget(id);
         }
@@ -348,7 +348,7 @@ impl Sessions {
 
     /// Stores an outcome that arrives with a moving keyspace. If the session then has too many, the
     /// oldest counts as acknowledged.
-    pub(super) fn merge_outcome(&mut self, id: u64, sequence: u64, outcome: &[u8]) {
+    pub(crate) fn merge_outcome(&mut self, id: u64, sequence: u64, outcome: &[u8]) {
         let is_new = |one: &&mut Arc<Session>| {
             sequence >= one.floor && !one.outcomes.contains_key(&sequence)
         };

@@ -6,7 +6,7 @@ use super::{
     tree::{Leaf, Tree},
     trim,
 };
-use crate::garbage::Dismantle;
+use crate::machine::garbage::Dismantle;
 
 /// Records ordered by deadline, then key. A clone is a cheap, frozen copy.
 #[derive(Clone, Default, Debug)]

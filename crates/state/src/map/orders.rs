@@ -9,7 +9,7 @@ use super::{
     tree::{Leaf, Node, Range, Tree},
     trim,
 };
-use crate::garbage::Dismantle;
+use crate::machine::garbage::Dismantle;
 
 /// Records per chunk of a sweep's limit. The limit counts records and not leaves, because leaf
 /// boundaries differ between nodes but victims must not.

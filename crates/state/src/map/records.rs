@@ -10,7 +10,7 @@ use super::{
     shared::pairs,
     tree::{Cursor, Leaf, Range, Tree},
 };
-use crate::garbage::Dismantle;
+use crate::machine::garbage::Dismantle;
 
 /// Records in bytewise order of their keys. A clone is a cheap, frozen copy.
 #[derive(Clone, Default, Debug)]

@@ -15,9 +15,11 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::{
+        operation::{Row, get_on_keys, row},
+        write_size::validate_payload,
+    },
     error::{Error, Rejection, Result},
-    operation::{Row, get_on_keys, row},
-    write_size::validate_payload,
 };
 
 impl<'a> Group<'a> for row::Batch<'a> {

@@ -12,10 +12,11 @@ use crate::{
         DecodeError, get_boot, put_boot,
         wire::{Reader, Writer},
     },
+    command::operation::row,
     error::{Error, Rejection, Result},
-    highest_level, is_database,
-    operation::row,
-    trimmed::FLOORS_LEVEL,
+    highest_level,
+    history::trimmed::FLOORS_LEVEL,
+    is_database,
 };
 
 impl<'a> Alone<'a> for row::RaiseRevision<'a> {

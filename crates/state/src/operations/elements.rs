@@ -17,12 +17,11 @@ use crate::{
         DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
         wire::{Reader, Writer},
     },
+    command::{limits::validate_elements, operation::row},
     elements::MAX_RUN_BYTES,
     error::{Error, Rejection, Result},
     keyspace::Keyspace,
-    limits::validate_elements,
     map::Record,
-    operation::row,
 };
 
 impl Operation {

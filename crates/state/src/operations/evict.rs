@@ -1,5 +1,5 @@
 //! Evict: removes one slice of keys before a large write, so that no single entry evicts very many.
-//! [`early_eviction`](crate::early_eviction) plans these operations.
+//! [`early_eviction`](crate::eviction::early_eviction) plans these operations.
 
 use super::{Alone, AloneFacts};
 use crate::{
@@ -9,13 +9,12 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::operation::row,
     error::{Rejection, Result},
-    eviction::EVICTION_SLICE,
-    group::Demand,
+    eviction::{EVICTION_SLICE, group::Demand},
     hash_of_key,
     keyspace::Standing,
     map::Record,
-    operation::row,
 };
 
 impl<'a> Alone<'a> for row::Evict<'a> {

@@ -18,11 +18,13 @@ use crate::{
         DecodeError, flag,
         wire::{Reader, Writer},
     },
+    command::{
+        limits::{validate_elements, validate_field_ttl},
+        operation::row,
+    },
+    elements::fields::{Edited, find},
     error::{Rejection, Result},
-    fields::{Edited, find},
-    limits::{validate_elements, validate_field_ttl},
     map::Record,
-    operation::row,
     optimistic_txn::repeatable::TtlClocks,
     time::UnixMillis,
 };

@@ -17,19 +17,16 @@ use crate::{
         DecodeError, flag, get_optional, get_policy, put_optional, put_policy,
         wire::{Reader, Writer},
     },
+    command::{limits::validate_keyspace_name, operation::row, touches::Extent},
     database_id,
     error::{Error, Rejection, Result},
     eviction::most_given,
-    hash::EntryHash,
     is_database,
-    keyspace::{Keyspace, is_live},
-    limits::validate_keyspace_name,
+    keyspace::{Keyspace, is_live, view::after_prefix},
+    machine::hash::EntryHash,
     map::Record,
-    operation::row,
     partition,
     planted::{self, Bug},
-    touches::Extent,
-    view::after_prefix,
 };
 
 /// Flags of SetKeyspace and SetLimits.

@@ -16,13 +16,11 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::{limits::validate_key, operation::row, touches::Extent},
     error::{Bounded, Error, Rejection, Result},
     keyspace::Keyspace,
-    limits::validate_key,
     map::Record,
-    operation::row,
     planted::{self, Bug},
-    touches::Extent,
 };
 
 impl<'a> Alone<'a> for row::ClaimFill<'a> {

@@ -10,9 +10,9 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::operation::row,
     error::{Rejection, Result},
     map::Record,
-    operation::row,
     time::UnixMillis,
 };
 

@@ -1,17 +1,16 @@
 //! The operations that carry a command that is too large for one log entry. Each Piece appends
-//! bytes to the state's [`assembly`](crate::assembly), and Assemble then applies the whole command.
+//! bytes to the state's [`assembly`](crate::apply::assembly), and Assemble then applies the whole command.
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
     Command, Operation, Outcome, Touched,
-    apply::Context,
-    assembly::Assembly,
+    apply::{Context, assembly::Assembly},
     codec::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::operation::row,
     error::{Rejection, Result},
-    operation::row,
 };
 
 impl<'a> Alone<'a> for row::Piece<'a> {

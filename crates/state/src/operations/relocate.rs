@@ -8,10 +8,9 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
-    databases::is_database,
+    command::{limits::validate_key, operation::row},
     error::{Rejection, Result},
-    limits::validate_key,
-    operation::row,
+    keyspace::databases::is_database,
 };
 
 /// What happens to the two keys.

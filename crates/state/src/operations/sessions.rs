@@ -8,8 +8,8 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::operation::row,
     error::{Error, Rejection, Result},
-    operation::row,
 };
 
 impl<'a> Alone<'a> for row::OpenSession<'a> {

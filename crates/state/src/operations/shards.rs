@@ -9,15 +9,14 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::{operation::row, write_size::validate_payload},
     error::{Error, Rejection, Result},
-    operation::row,
     shards::{
         RESIDENT_LEVEL,
         codec::{
             get_addresses, get_chunk, get_shard, get_step, put_addresses, put_chunk, put_step,
         },
     },
-    write_size::validate_payload,
 };
 
 impl<'a> Alone<'a> for row::SetShards<'a> {

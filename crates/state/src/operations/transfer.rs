@@ -9,9 +9,9 @@ use crate::{
         DecodeError,
         wire::{Reader, Writer},
     },
+    command::operation::row,
     error::{Rejection, Result},
     map::Record,
-    operation::row,
 };
 
 impl<'a> OnKeys<'a> for row::Transfer<'a> {

@@ -17,12 +17,14 @@ use crate::{
         DecodeError, flag, get_optional, get_query, put_optional, put_query,
         wire::{Reader, Writer},
     },
+    command::{
+        limits::{validate_key, validate_value},
+        operation::{get_on_keys, row},
+        touches::Extent,
+        write_size::validate_payload,
+    },
     error::{Error, Rejection, Result},
-    limits::{validate_key, validate_value},
-    operation::{get_on_keys, row},
     time::UnixMillis,
-    touches::Extent,
-    write_size::validate_payload,
 };
 
 /// The most compares and operations of a transaction in a batch.

@@ -14,11 +14,13 @@ use crate::{
         DecodeError, collection_type, flag, get_optional, put_optional,
         wire::{Reader, Writer},
     },
+    command::{
+        limits::{validate_elements, validate_field_ttl, validate_ttl, validate_value},
+        operation::row,
+    },
     error::{Error, Rejection, Result},
     keyspace::versioned,
-    limits::{validate_elements, validate_field_ttl, validate_ttl, validate_value},
     map::Record,
-    operation::row,
     time::UnixMillis,
 };
 

@@ -26,7 +26,6 @@ use super::{
     MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Messages, Operation, Outcome, Published,
     Test, Ttl, Txn, TxnOperation, ValueType, Versioned, View,
     apply::{Change, Meter, Pass, Shared},
-    hash::{EntryHash, EntryKind},
     hash_of_key,
     history::History,
     keyspace::{is_live, versioned},
@@ -36,6 +35,7 @@ use super::{
 };
 use crate::{
     error::{Rejection, Result},
+    machine::hash::{EntryHash, EntryKind},
     time::UnixMillis,
 };
 

@@ -44,7 +44,7 @@ use crate::{
     },
     elements::ElementEdit,
     keyspace::{MARK_MAX, MAX_ORDER},
-    leases::{MAX_PLACE_BYTES, is_claim_of},
+    machine::leases::{MAX_PLACE_BYTES, is_claim_of},
     partition,
     time::UnixMillis,
     validate_keyspace_name,

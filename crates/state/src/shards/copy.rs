@@ -18,8 +18,8 @@ use crate::{
     ValueType,
     elements::ElementEdit,
     error::Rejection,
-    hash::EntryHash,
     keyspace::{Keyspace, record_of},
+    machine::hash::EntryHash,
     map::Record,
     time::UnixMillis,
 };

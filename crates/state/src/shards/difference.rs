@@ -21,10 +21,9 @@ use crate::{
     Elements, Garbage, Lease, Machine,
     history::History,
     keyspace::Keyspace,
-    leases::Leases,
+    machine::{leases::Leases, sessions::Sessions},
     map::Record,
     planted::{self, Bug},
-    sessions::Sessions,
     time::UnixMillis,
 };
 

@@ -38,6 +38,7 @@ mod copy;
 mod difference;
 mod layout;
 mod outlook;
+pub(crate) mod partitions;
 mod placement;
 mod resident;
 mod rules;

@@ -15,8 +15,7 @@ pub use larder_terms::slots::{
     SLOTS, SLOTS_OF_PARTITION, partition, partition_of_slot, slot, slot_of_prefix,
 };
 
-use super::{Operation, Touched, WatchedRange};
-use crate::error::Rejection;
+use crate::{Operation, Touched, WatchedRange, error::Rejection};
 
 /// The number of partitions.
 pub const PARTITIONS: usize = 256;

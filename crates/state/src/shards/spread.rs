@@ -18,9 +18,9 @@ use super::table::{Listed, ShardTable, SpreadSettings, part};
 use crate::{
     MAX_SPREAD, Machine, PartitionSet,
     error::{Bounded, Rejection},
-    hash::EntryHash,
     is_database,
     keyspace::{Arrival, Keyspace, Standing},
+    machine::hash::EntryHash,
 };
 
 /// The fewest keys that an entry transfers to their partitions, for each keyspace.

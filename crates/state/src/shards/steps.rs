@@ -26,10 +26,10 @@ use super::{
 use crate::{
     DROP_REVISION_LEVEL, MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
     error::{Bounded, Rejection},
-    hash::EntryHash,
     history::History,
     is_database,
     keyspace::{Arrival, Keyspace},
+    machine::hash::EntryHash,
     planted::{self, Bug},
     time::UnixMillis,
 };

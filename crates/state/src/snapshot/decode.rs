@@ -20,23 +20,26 @@ use crate::{
     LARGE_VALUES_LEVEL, LARGEST_VALUE_BYTES, Lease, LogPosition, MAX_KEY_BYTES, MAX_KEYSPACES,
     MAX_SESSION_OUTCOMES, MAX_SESSIONS, Machine, PartitionSet, Policy, Position, SPREAD_LEVEL,
     Summary, ValueLimit, ValueType,
-    assembly::Assembly,
+    apply::assembly::Assembly,
     codec::{
         decode_applied, decode_membership, decode_table, decode_txn_operation, flag, get_boot,
         get_policy, wire::Reader,
     },
-    ghost::Ghost,
+    eviction::{ghost::Ghost, surcharge::SURCHARGE_LEVEL},
     highest_level,
-    history::History,
+    history::{
+        History,
+        trimmed::{FLOORS_LEVEL, Floors},
+    },
     keyspace::{Arrival, Keyspace, MARK_MAX, MAX_ORDER, TreeGroup},
-    leases::MAX_PLACE_BYTES,
+    machine::{
+        leases::MAX_PLACE_BYTES,
+        sessions::{MAX_CLOSED, Session},
+    },
     map::Record,
     partition,
     planted::{self, Bug},
-    sessions::{MAX_CLOSED, Session},
-    surcharge::SURCHARGE_LEVEL,
     time::UnixMillis,
-    trimmed::{FLOORS_LEVEL, Floors},
     validate_keyspace_name,
 };
 use std::{collections::BTreeMap, sync::Arc};

@@ -22,15 +22,16 @@ use super::{
 use crate::{
     LARGE_VALUES_LEVEL, LogPosition, Machine, PartitionSet, Position, ValueType,
     codec::{encode_membership, encode_table, flag, put_boot, put_policy, wire::Writer},
-    collections::Collections,
-    ghost::Ghost,
-    history::History,
+    elements::collections::Collections,
+    eviction::ghost::Ghost,
+    history::{
+        History,
+        trimmed::{FLOORS_LEVEL, Floors},
+    },
     keyspace::{Keyspace, PACKED_LEVEL, Parts, TreeGroup, Trees, unpack},
-    leases::Leases,
+    machine::{leases::Leases, sessions::Session},
     map::{Record, pairs},
     planted::{self, Bug},
-    sessions::Session,
-    trimmed::{FLOORS_LEVEL, Floors},
 };
 
 /// An iterator over the encoded sections of a snapshot. Each is encoded when requested, and the
