@@ -19,6 +19,9 @@ COPY .cargo .cargo
 COPY benches/Cargo.toml benches/
 COPY clients/rust/Cargo.toml clients/rust/
 COPY crates/base/Cargo.toml crates/base/
+COPY crates/cli/Cargo.toml crates/cli/
+COPY crates/core/Cargo.toml crates/core/
+COPY crates/redis/Cargo.toml crates/redis/
 COPY crates/state/Cargo.toml crates/state/
 COPY crates/store/Cargo.toml crates/store/
 COPY crates/terms/Cargo.toml crates/terms/

@@ -42,11 +42,10 @@ mod machine;
 mod settings;
 mod shards;
 mod suggest;
-mod units;
 
+pub use larder_cli::units::{ByteSize, TimeSpan};
 pub use machine::{Machine, cgroup, hostname};
 pub use settings::{Given, MIN_HISTORY_BYTES, Settings};
-pub use units::{ByteSize, TimeSpan};
 
 /// The lowest memory limit. With less, a node under load is killed before it holds any useful data:
 /// see `admission::accounts`.

@@ -21,8 +21,8 @@
 //! | 5 | [`config`], [`server`], [`mod@bench`] | settings; a node's startup and shutdown; the load harness |
 //! | 6 | `main`, [`cmd`] | the command line |
 //!
-//! A module imports only from lower layers; `tests/quick/layers.rs` enforces this. The lowest
-//! modules are in crates of their own, and re-exported here:
+//! A module imports only from lower layers; `tests/quick/layers.rs` enforces this. `src` has the
+//! modules that make a server of the others. The others are in crates, and are re-exported here:
 //!
 //! | crate | modules | depends on |
 //! |---|---|---|
@@ -31,6 +31,9 @@
 //! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `terms` |
 //! | `crates/state` | `state`, `backup` | `base` |
 //! | `crates/store` | `store`, `history` | `base` |
+//! | `crates/core` | `admission`, `net`, `credentials`, `raft`, `service`, and the rest of layer 0 | all above |
+//! | `crates/redis` | `api::redis` | `core` |
+//! | `crates/cli` | `bench`, and the commands of `cmd` that are clients of a cluster | `core`, `redis` |
 
 // `println!` panics once its reader has gone, as `head` does.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -38,41 +41,22 @@
 // It leaves out the top layers, which would make the compiler generate code for the whole server.
 #![cfg_attr(fuzzing, no_main)]
 
-pub mod admission;
 pub mod api;
-#[cfg(not(fuzzing))]
-pub mod bench;
 pub mod cluster;
 #[cfg(not(fuzzing))]
 pub mod cmd;
 #[cfg(not(fuzzing))]
 pub mod config;
-pub mod context;
-pub mod credentials;
 #[cfg(any(test, fuzzing))]
 mod fuzzer;
 pub mod kubernetes;
-mod latch;
-pub mod net;
-pub mod observe;
-pub mod proto;
-pub mod raft;
 #[cfg(not(fuzzing))]
 pub mod server;
-pub mod service;
-pub mod shortcuts;
 
-#[cfg(any(test, fuzzing))]
-use larder_base::fuzz;
-pub use larder_base::{error, memory, planted, table, threshold, time};
 #[doc(inline)]
-pub use larder_client as client;
-#[doc(hidden)]
-pub use larder_client::text;
+pub use larder_cli::bench;
 #[doc(inline)]
-pub use larder_state::{self as state, backup};
-#[doc(inline)]
-pub use larder_store::{self as store, history};
+pub use larder_core::*;
 
 /// jemalloc, whose counters limit requests, with another counter for the fuzz targets.
 #[cfg(any(test, fuzzing))]

@@ -77,16 +77,19 @@ pub async fn serve(
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
     let (drain, group) = (Duration::from_secs(1), PortGroup::default());
     let options = net::PortOptions { tls: None, connections, drain, group };
-    let handler = Arc::new(Arc::new(Site { page: StatusPage::new(&deps), deps }));
+    let handler = Arc::new(SharedSite(Arc::new(Site { page: StatusPage::new(&deps), deps })));
     net::serve(listener, options, Http1 { builder, handler }, shutdown).await;
 }
 
-impl Handler for Arc<Site> {
+/// The site, which each response in progress holds.
+struct SharedSite(Arc<Site>);
+
+impl Handler for SharedSite {
     type Body = Full<Bytes>;
     type Answer = BoxFuture<'static, Response<Full<Bytes>>>;
 
     fn answer(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Self::Answer {
-        let (site, connection) = (Arc::clone(self), Arc::clone(connection));
+        let (site, connection) = (Arc::clone(&self.0), Arc::clone(connection));
         async move { site.respond(&request, &connection).await }.boxed()
     }
 }

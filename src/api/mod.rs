@@ -8,4 +8,6 @@
 
 pub mod grpc;
 pub mod http;
-pub mod redis;
+
+#[doc(inline)]
+pub use larder_redis as redis;

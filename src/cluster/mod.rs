@@ -15,8 +15,7 @@
 //!   around it.
 //! - [`settings`]: the feature level and the memory budget, which the leader derives from its
 //!   members; [`upgrade`]: how long a rollback to an earlier release is possible;
-//!   [`memory_budget`]: how the state's memory is divided; `rounding`: which keyspace pays for
-//!   the allocator's rounding.
+//!   `rounding`: which keyspace pays for the allocator's rounding.
 //! - [`self_check`]: whether the other members consider this node retired, superseded or healthy.
 //! - `replicas`: how many nodes are wanted; [`record_owner`]: keeps the StatefulSet the owner of
 //!   the bootstrap record; [`used_shards`]: tells the Helm chart which shards it must keep.
@@ -28,7 +27,6 @@
 pub mod bootstrap;
 pub mod discovery;
 pub mod member_name;
-pub mod memory_budget;
 pub mod plan;
 pub mod reconciler;
 pub mod record_owner;

@@ -24,8 +24,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{memory_budget::MemoryBudget, rounding::RoundingBaseline};
+use super::rounding::RoundingBaseline;
 use crate::{
+    admission::memory_budget::MemoryBudget,
     error::{Error, Result},
     history::{Kind, size},
     raft::{Node, handshake::MemberCapabilities},

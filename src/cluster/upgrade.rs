@@ -18,8 +18,6 @@ use std::{fmt, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::state::first_release;
-
 /// What the leader knows of a member's release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRelease {
@@ -108,20 +106,6 @@ impl Hold {
     }
 }
 
-/// The notice for operators that a cluster at this level can still roll back. `highest` is the
-/// highest level that a node supports. `None` if the cluster cannot roll back.
-pub fn way_back(level: u32, highest: u32) -> Option<String> {
-    if level == 0 || level >= highest {
-        return None;
-    }
-    let release = first_release(level)
-        .map_or("an earlier release".into(), |first| format!("release {first} or later"));
-    Some(format!(
-        "this cluster can still roll back to {release}; run `larder upgrade finish` to use all \
-         features of the new release instead"
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,15 +151,5 @@ mod tests {
         tokio::time::advance(HOLD).await;
         assert!(hold.is_over(&raise, HOLD));
         assert!(Hold::default().is_over(&raise, Duration::ZERO), "0 raises at once");
-    }
-
-    #[test]
-    fn only_a_cluster_below_its_releases_level_can_go_back() {
-        assert_eq!((way_back(0, 1), way_back(1, 1), way_back(2, 1)), (None, None, None));
-        let said = way_back(1, 2).unwrap();
-        for part in ["release 0.1.0 or later;", "larder upgrade finish"] {
-            assert!(said.contains(part), "{said}");
-        }
-        assert!(way_back(98, 99).unwrap().contains("an earlier release"));
     }
 }

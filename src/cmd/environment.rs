@@ -13,16 +13,10 @@ use clap::{
     CommandFactory, FromArgMatches, builder::Resettable, error::ErrorKind, parser::ValueSource,
 };
 
-use super::Cli;
-
-/// The token of a client that has no credentials directory.
-pub(crate) const TOKEN: &str = "LARDER_TOKEN";
-
-/// The fencing token, which `larder lock` passes to the command that it runs.
-pub(crate) const LOCK_TOKEN: &str = "LARDER_LOCK_TOKEN";
-
-/// The password of the server that `import` reads.
-pub(crate) const IMPORT_PASSWORD: &str = "LARDER_IMPORT_PASSWORD";
+use super::{
+    Cli,
+    variables::{IMPORT_PASSWORD, LOCK_TOKEN, TOKEN},
+};
 
 /// Variables without a flag: the tokens, the password, and those that the chart's connection
 /// ConfigMap provides for clients in other languages.

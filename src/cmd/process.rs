@@ -12,8 +12,8 @@ use clap::error::ErrorKind;
 use futures::future::LocalBoxFuture;
 
 use super::{
-    Cli, Command, Exit, Failure, Output, Printer, environment, output::complain,
-    transfer::import::without_password, unknown_variables,
+    Cli, Command, Exit, Failure, Output, Printer, environment, output::complain, unknown_variables,
+    without_password,
 };
 use crate::observe::tracing;
 
@@ -71,14 +71,8 @@ pub fn main() -> ExitCode {
         // again and reports the error.
         drop(tracing::start_thread());
     }
-    // A URL with a password must not stay in the process list, so `hide` may execute this program
-    // again.
-    match cli.as_ref().map(|cli| &cli.command) {
-        Ok(Command::Import(args)) => args.source.hide(super::transfer::import::VARIABLE),
-        Ok(Command::Bench(args)) => {
-            args.url.iter().for_each(|url| url.hide(super::bench::URL_VARIABLE))
-        }
-        _ => {}
+    if let Ok(Cli { command: Command::Client(command), .. }) = &cli {
+        command.hide_password();
     }
     let variables = env::vars_os().filter(|(_, value)| !value.is_empty());
     let variables = variables.filter_map(|(name, _)| name.into_string().ok());

@@ -66,7 +66,7 @@ pub(super) fn serve(
         api::grpc::Deps { cache, cluster, metrics, limits, admission, tls, access, declared };
     let grpc = api::grpc::serve(grpc, of_grpc, stopped(stop));
     let has_redis = redis.usual.is_some() || redis.cluster.is_some();
-    let redis = has_redis.then(|| api::redis::serve(redis, of_redis, stopped(stop)));
+    let redis = has_redis.then(|| api::redis::serve(redis, of_redis, Box::pin(stopped(stop))));
     async move {
         tokio::select! {
             (served, _) = join(grpc, OptionFuture::from(redis)) => served,

@@ -8,7 +8,6 @@ use crate::fake::{
     support::{CLUSTER_ID, node, verdict},
 };
 use futures::TryStreamExt;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use larder::client::{
     Applied, BatchOutcome, Client, ClientError, Compare, Condition, Consistency, DeleteOptions,
     Edit, Element, ElementsType, Endpoint, IncrementOptions, IncrementResult, KeyspaceChange,
@@ -437,13 +436,10 @@ async fn a_server_that_is_not_larder_is_named_and_gets_no_write() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (_, health) = tonic_health::server::health_reporter();
-    tokio::spawn(async move {
-        while let Ok((socket, _)) = listener.accept().await {
-            let service = hyper_util::service::TowerToHyperService::new(health.clone());
-            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-            tokio::spawn(server.serve_connection(TokioIo::new(socket), service));
-        }
-    });
+    let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+    tokio::spawn(
+        tonic::transport::Server::builder().add_service(health).serve_with_incoming(incoming),
+    );
     let error = with(&address, options).set("a", "1").await.unwrap_err();
     assert!(
         matches!(&error, ClientError::Invalid(text) if text.contains("client port")),

@@ -13,6 +13,7 @@ mod cli;
 mod client;
 mod conformance;
 mod fake;
+mod generated;
 mod layers;
 mod surface;
 

@@ -33,6 +33,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("threshold", 0),
     ("proto", 0),
     ("fuzz", 0),
+    ("units", 0),
     ("state", 1),
     ("store", 1),
     ("admission", 1),
@@ -58,6 +59,9 @@ const LAYERS: &[(&str, u8)] = &[
 const WHOLE_CRATES: &[(&str, &[&str])] =
     &[("terms", &[]), ("state", &["backup"]), ("store", &["history"])];
 
+/// The crate that is `api::redis`.
+const REDIS: &str = "crates/redis/src";
+
 /// Allowed imports within a layer, as (importing module, imported module).
 const PAIRS: &[(&str, &str)] = &[
     ("context", "planted"),
@@ -65,6 +69,7 @@ const PAIRS: &[(&str, &str)] = &[
     ("observe", "time"),
     ("time", "error"),
     ("error", "terms"),
+    ("units", "error"),
     // The history checks the free space on the disk.
     ("history", "store"),
     // Admission control knows the sizes of values, and decides which connections a port keeps.
@@ -164,6 +169,7 @@ impl Source {
         let first = self.within_crate()?.components().next()?.as_os_str().to_str()?;
         let name = first.strip_suffix(".rs").unwrap_or(first);
         match self.whole_crate() {
+            _ if self.path.starts_with(REDIS) => Some("api".to_owned()),
             Some(whole) if !stands_apart(whole, name) => Some(whole.to_owned()),
             _ => (name != "lib").then(|| name.to_owned()),
         }
@@ -369,7 +375,9 @@ fn bad_path(module: &str, path: &[String]) -> Option<String> {
         return Some(format!("`{shown}` in `state`, which is pure"));
     }
     // The binary names the library `larder`, not `crate`.
-    let inside = ["crate", "larder_base", "larder_state", "larder_store"].contains(&&*path[0])
+    let crates = ["base", "state", "store", "core", "cli"];
+    let inside = path[0] == "crate"
+        || path[0].strip_prefix("larder_").is_some_and(|name| crates.contains(&name))
         || (module == "main" && path[0] == "larder");
     let target = path.get(1).filter(|_| inside)?;
     if target == "proto" && path.len() == 2 && module != "proto" {
@@ -797,7 +805,7 @@ fn planted_long_lines_are_found() {
     }
 }
 
-/// The layers of `src/api/redis`, from the lowest. Its `mod.rs` describes them, and is above all.
+/// The layers of [`REDIS`], from the lowest. Its `lib.rs` describes them, and is above all.
 const REDIS_LAYERS: &[&str] = &[
     "protocol",
     "values",
@@ -813,66 +821,58 @@ const REDIS_LAYERS: &[&str] = &[
     "fuzz",
 ];
 
-/// The upward imports in a file of `src/api/redis`.
+/// The upward imports in a file of [`REDIS`].
 fn redis_violations(source: &Source) -> Vec<String> {
     let rank = |name: &str| REDIS_LAYERS.iter().position(|layer| *layer == name);
-    let inside = source.path.strip_prefix("src/api/redis").unwrap();
+    let inside = source.path.strip_prefix(REDIS).unwrap();
     let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
-    if module == "mod" {
+    if module == "lib" {
         return Vec::new();
     }
     let Some(own_rank) = rank(module) else {
         return vec![source.violation(0, &format!("add `{module}` to REDIS_LAYERS"))];
     };
-    // As if the folder were a crate: a `super` that reaches the folder then becomes `crate`.
-    let as_crate = Source::new(Path::new("src").join(inside), source.text.as_str());
-    let mut wrong = Vec::new();
-    for (named, relative) in paths(source).iter().zip(paths(&as_crate)) {
-        let target = if starts_with(&named.path, &["crate", "api", "redis"]) {
-            named.path.get(3)
-        } else if named.path[0] == "super" && relative.path[0] == "crate" {
-            // A lone `super` is that of `pub(super)`.
-            let Some(name) = relative.path.get(1) else { continue };
-            Some(name)
-        } else {
-            continue;
-        };
-        if target.and_then(|name| rank(name)).is_none_or(|rank| rank > own_rank) {
-            let what = format!("`{}` is above `{module}`", named.path.join("::"));
-            wrong.push(source.violation(named.line, &what));
-        }
-    }
-    wrong
+    let is_above = |named: &Named| match named.path.as_slice() {
+        // The crate's root imports the modules of lower crates, and exports names of the server.
+        [root, name, ..] if root == "crate" => match rank(name) {
+            Some(rank) => rank > own_rank,
+            None => layer(name).is_none(),
+        },
+        _ => false,
+    };
+    let said = |named: Named| {
+        source.violation(named.line, &format!("`{}` is above `{module}`", named.path.join("::")))
+    };
+    paths(source).into_iter().filter(is_above).map(said).collect()
 }
 
 #[test]
 fn the_redis_api_imports_only_from_lower_layers() {
-    let wrong: Vec<_> =
-        files_of("src/api/redis", is_rust).iter().flat_map(redis_violations).collect();
+    let wrong: Vec<_> = files_of(REDIS, is_rust).iter().flat_map(redis_violations).collect();
     assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
 }
 
 #[test]
 fn planted_violations_in_the_redis_api_are_found() {
     let planted = [
-        ("protocol/a.rs", "use crate::api::redis::values::date;", 1),
-        ("values/a.rs", "use crate::{api::redis::{commands::table, protocol::reply}};", 1),
+        ("protocol/a.rs", "use crate::values::date;", 1),
+        ("values/a.rs", "use crate::{commands::table, protocol::reply};", 1),
         ("commands/a.rs", "fn f() { super::super::connection::serve() }", 1),
         ("node/mod.rs", "use super::session::client::Client;", 1),
         ("node/mod.rs", "mod tests { use super::super::commands::table; }", 1),
-        ("node/a.rs", "use crate::api::redis::Deps;", 1),
+        ("node/a.rs", "use crate::Deps;", 1),
         ("elsewhere.rs", "", 1),
-        ("node/mod.rs", "pub(super) mod a; use super::values::pattern; use crate::server;", 0),
+        ("node/mod.rs", "pub(super) mod a; use super::values::pattern; use crate::service;", 0),
         ("values/a.rs", "use super::commands; mod tests { use super::*; }", 0),
-        ("mod.rs", "pub use server::serve;", 0),
+        ("lib.rs", "pub use server::serve;", 0),
     ];
     for (path, text, count) in planted {
-        let found = redis_violations(&Source::new(format!("src/api/redis/{path}"), text));
+        let found = redis_violations(&Source::new(format!("{REDIS}/{path}"), text));
         assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
     }
 }
 
-/// The layers of `src/service`, from the lowest. The modules of one layer may import each other.
+/// The layers of `service`, from the lowest. The modules of one layer may import each other.
 /// Its `mod.rs` describes them.
 const SERVICE_LAYERS: &[&[&str]] = &[
     &["cache", "request", "atomic_read", "queries", "outcomes", "response"],
@@ -885,7 +885,7 @@ const SERVICE_LAYERS: &[&[&str]] = &[
     &["answering", "streams"],
 ];
 
-/// The same for `src/raft`.
+/// The same for `raft`.
 const RAFT_LAYERS: &[&[&str]] = &[
     &["types", "runtime", "options", "convert"],
     &["quorum", "lease_rules", "window", "error_texts", "milestones"],
@@ -900,7 +900,7 @@ const RAFT_LAYERS: &[&[&str]] = &[
     &["node"],
 ];
 
-/// A folder of `src` whose modules have layers of their own.
+/// A folder of `crates/core/src` whose modules have layers of their own.
 struct Layered {
     name: &'static str,
     layers: &'static [&'static [&'static str]],
@@ -915,13 +915,15 @@ impl Layered {
         layers: &'static [&'static [&'static str]],
         planted: &[(&str, &str, usize)],
     ) {
-        let sources = files_of(&format!("src/{name}"), is_rust);
-        let is_root = |source: &&Source| source.path.ends_with(format!("src/{name}/mod.rs"));
+        let sources = files_of(&format!("crates/core/src/{name}"), is_rust);
+        let is_root =
+            |source: &&Source| source.path.ends_with(format!("crates/core/src/{name}/mod.rs"));
         let folder = Self { name, layers, root: paths(sources.iter().find(is_root).unwrap()) };
         let wrong: Vec<_> = sources.iter().flat_map(|source| folder.violations(source)).collect();
         assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
         for &(path, text, count) in planted {
-            let found = folder.violations(&Source::new(format!("src/{name}/{path}"), text));
+            let found =
+                folder.violations(&Source::new(format!("crates/core/src/{name}/{path}"), text));
             assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
         }
     }
@@ -933,7 +935,8 @@ impl Layered {
             let exports = self.root.iter().filter(|named| named.path.last() == Some(name));
             exports.filter_map(|named| rank(&named.path[0])).min()
         };
-        let inside = source.path.strip_prefix(Path::new("src").join(self.name)).unwrap();
+        let inside =
+            source.path.strip_prefix(Path::new("crates/core/src").join(self.name)).unwrap();
         let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
         // A test may connect several layers.
         if module == "mod" || inside.ends_with("tests.rs") {
@@ -991,37 +994,37 @@ fn raft_imports_only_from_lower_layers() {
     Layered::check("raft", RAFT_LAYERS, &planted);
 }
 
-/// The files of `src/api` that show the topology or the status of shards, or administer them.
+/// The files of the protocols that show the topology or the status of shards, or administer them.
 const SEE_SHARDS: &[&str] = &[
     // The services `Cluster` and `Shards`.
-    "grpc/cluster.rs",
-    "grpc/shards.rs",
+    "src/api/grpc/cluster.rs",
+    "src/api/grpc/shards.rs",
     // The status page, and the metrics of shards.
-    "http/page.rs",
-    "http/shards.rs",
+    "src/api/http/page.rs",
+    "src/api/http/shards.rs",
     // The topology of Redis Cluster, `MOVED`, and INFO.
-    "redis/commands/cluster_commands.rs",
-    "redis/commands/info.rs",
-    "redis/connection/redirect.rs",
-    "redis/node/other_shards.rs",
-    "redis/node/topology.rs",
+    "crates/redis/src/commands/cluster_commands.rs",
+    "crates/redis/src/commands/info.rs",
+    "crates/redis/src/connection/redirect.rs",
+    "crates/redis/src/node/other_shards.rs",
+    "crates/redis/src/node/topology.rs",
 ];
 
-/// Other files of `src/api` that name one word of routing, because they only translate it.
+/// Other files of the protocols that name one word of routing, because they only translate it.
 const TRANSLATE_SHARDS: &[(&str, &str)] = &[
     // Every rejection has a status code.
-    ("grpc/errors.rs", "Elsewhere"),
+    ("src/api/grpc/errors.rs", "Elsewhere"),
     // The messages about keyspaces have a field `shard`, which the audit log also shows.
-    ("grpc/keyspaces.rs", "shard"),
-    ("grpc/methods.rs", "shard"),
+    ("src/api/grpc/keyspaces.rs", "shard"),
+    ("src/api/grpc/methods.rs", "shard"),
     // PUBSUB asks all nodes in the reply of CLUSTER SHARDS.
-    ("redis/commands/pubsub.rs", "shard"),
+    ("crates/redis/src/commands/pubsub.rs", "shard"),
 ];
 
-/// Where another file of `src/api` routes, or names a shard. The sharded channels of Redis are only
+/// Where another file of a protocol routes, or names a shard. The sharded channels of Redis are only
 /// a word of the protocol, and `Relocated::Elsewhere` is an outcome.
 fn uses_of_shards(source: &Source) -> Vec<String> {
-    let is_at = |file: &str| source.path == Path::new("src/api").join(file);
+    let is_at = |file: &str| source.path == Path::new(file);
     if SEE_SHARDS.iter().any(|file| is_at(file)) {
         return Vec::new();
     }
@@ -1041,11 +1044,11 @@ fn uses_of_shards(source: &Source) -> Vec<String> {
 
 #[test]
 fn protocols_name_shards_only_for_topology_and_status() {
-    let sources = files_of("src/api", is_rust);
+    let sources = rust_files(&["src/api", REDIS]);
     let wrong: Vec<_> = sources.iter().flat_map(uses_of_shards).collect();
     assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
     for file in SEE_SHARDS.iter().chain(TRANSLATE_SHARDS.iter().map(|(file, _)| file)) {
-        let path = Path::new("src/api").join(file);
+        let path = Path::new(file);
         assert!(sources.iter().any(|source| source.path == path), "there is no {file}");
     }
 
@@ -1056,12 +1059,12 @@ fn protocols_name_shards_only_for_topology_and_status() {
         ("a.rs", "fn f() { frontend.is_sharded() && cluster.router().is_some() }", 2),
         ("a.rs", "fn f() { Err(Rejection::Elsewhere { shard }) }", 2),
         ("a.rs", "fn f(shard: u32) { cluster.shard() }", 2),
-        ("grpc/errors.rs", "fn f() { Rejection::Elsewhere { shard } }", 1),
+        ("src/api/grpc/errors.rs", "fn f() { Rejection::Elsewhere { shard } }", 1),
         ("a.rs", "fn f(is_sharded: bool, route: Route) { Relocated::Elsewhere }", 0),
-        ("grpc/shards.rs", "fn f(shard: u32, router: &Router) {}", 0),
+        ("src/api/grpc/shards.rs", "fn f(shard: u32, router: &Router) {}", 0),
     ];
     for (path, text, count) in planted {
-        let found = uses_of_shards(&Source::new(format!("src/api/{path}"), text));
+        let found = uses_of_shards(&Source::new(path, text));
         assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
     }
 }

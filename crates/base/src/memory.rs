@@ -1,7 +1,7 @@
 //! The memory of this process, and backpressure before it reaches its limit.
 //!
 //! # Purpose
-//! The data and the buffers have limits of their own (`cluster::memory_budget`). All other memory
+//! The data and the buffers have limits of their own (`admission::memory_budget`). All other memory
 //! is one shared reserve, and is measured. Memory is *short* above one of two [`Watermarks`].
 //!
 //! Snapshots, backups, moves, scans and long requests read copy-on-write copies of the state, which

@@ -9,23 +9,25 @@ use tokio_util::sync::CancellationToken;
 
 /// Like a [`CancellationToken`], but checking it takes no lock.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Latch {
+pub struct Latch {
     is_set: Arc<AtomicBool>,
     token: CancellationToken,
 }
 
 impl Latch {
-    pub(crate) fn set(&self) {
+    /// Sets the latch, and wakes those that wait.
+    pub fn set(&self) {
         self.is_set.store(true, Ordering::Release);
         self.token.cancel();
     }
 
-    pub(crate) fn is_set(&self) -> bool {
+    /// Whether the event has happened.
+    pub fn is_set(&self) -> bool {
         self.is_set.load(Ordering::Acquire)
     }
 
     /// Returns once it is set.
-    pub(crate) fn wait(&self) -> impl Future<Output = ()> {
+    pub fn wait(&self) -> impl Future<Output = ()> {
         self.token.cancelled()
     }
 

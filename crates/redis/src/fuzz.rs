@@ -12,22 +12,22 @@ use super::{
     values::rdb::{self, Unreadable, Value},
 };
 use crate::{
-    fuzz::{Harness, chunk_bytes, take, within},
     net::redis_request,
     state::{Compare, EntryId, MAX_STAGED_BYTES, Pending, Score, StreamMetadata, Test},
     time::UnixMillis,
 };
+use larder_core::fuzz::{Harness, chunk_bytes, take, within};
 
-pub(crate) use super::scripting::lua::fuzz::{CJSON, CMSGPACK, STRUCT};
+pub use super::scripting::lua::fuzz::{CJSON, CMSGPACK, STRUCT};
 
 /// The input is a flag for an unauthenticated client, the size of the chunks, and the requests.
-pub(crate) const REQUESTS: Harness = Harness { corpus: requests, run: run_requests };
+pub const REQUESTS: Harness = Harness { corpus: requests, run: run_requests };
 /// The input is a payload of RESTORE without its version and checksum.
-pub(crate) const VALUES: Harness = Harness { corpus: values, run: run_value };
+pub const VALUES: Harness = Harness { corpus: values, run: run_value };
 /// The same for FUNCTION RESTORE.
-pub(crate) const FUNCTIONS: Harness = Harness { corpus: functions, run: run_functions };
+pub const FUNCTIONS: Harness = Harness { corpus: functions, run: run_functions };
 /// The input is a message with commands for the leader, or with their replies.
-pub(crate) const FORWARDED: Harness = Harness { corpus: forwarded, run: run_forwarded };
+pub const FORWARDED: Harness = Harness { corpus: forwarded, run: run_forwarded };
 
 fn requests() -> Vec<Vec<u8>> {
     let mut arrays = Vec::new();

@@ -30,12 +30,15 @@
 //!   repeat one that may have been applied.
 //! * A client may send all its commands before it reads a reply. What waits meanwhile is bounded.
 
+// `println!` panics once its reader has gone, as `head` does.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 mod commands;
 mod connection;
 mod documentation;
 mod execution;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
 mod node;
 mod planning;
 mod protocol;
@@ -44,7 +47,17 @@ mod server;
 mod session;
 mod values;
 
+use larder_core::{
+    admission, context, error, latch, memory, net, observe, planted, proto, service, shortcuts,
+    state, threshold, time,
+};
+
 pub use documentation::{documentation, waiting_commands};
-pub(crate) use protocol::databases::{database_of_keyspace, keyspace_of_database};
-pub(crate) use scripting::stored_libraries::{libraries_in, merge_libraries};
+pub use protocol::databases::{database_of_keyspace, keyspace_of_database};
+pub use scripting::stored_libraries::{libraries_in, merge_libraries};
 pub use server::{Deps, Listeners, serve};
+
+/// As in the binary. Its counters limit requests.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

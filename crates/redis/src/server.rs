@@ -81,7 +81,17 @@ pub struct Listeners {
 
 /// Serves clients until `shutdown` is ready, then lets the commands in progress finish. Errors of
 /// clients do not end the server.
-pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Output = ()>) {
+///
+/// The futures are boxed, so that this crate compiles the server, and not the caller.
+pub fn serve(
+    listeners: Listeners,
+    deps: Deps,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    run(listeners, deps, shutdown).boxed()
+}
+
+async fn run(listeners: Listeners, deps: Deps, shutdown: BoxFuture<'static, ()>) {
     let Listeners { usual, cluster: of_cluster } = listeners;
     let (of_cluster, address) = of_cluster.unzip();
     let Deps { cache, cluster, metrics, admission, access, runs_all_scripts, consistency, port } =

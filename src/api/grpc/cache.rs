@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{
     context::Api,
-    convert::{self, Batch},
+    convert::{self, Batch, Convert},
     large_values,
 };
 use crate::{
@@ -37,7 +37,7 @@ impl Api {
             // for each call.
             return Box::pin(self.get_or_fill(request, fill, ctx, &connection)).await;
         }
-        let read: Read = request.try_into()?;
+        let read: Read = request.convert()?;
         self.sample_read(&read.keyspace, &read.key);
         let GetResult { revision, clock, ttl_clock, found } = self.frontend.get(read, ctx).await?;
         let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
@@ -49,7 +49,7 @@ impl Api {
         request: pb::SetRequest,
         ctx: Ctx,
     ) -> Result<pb::SetResponse> {
-        self.write(request.try_into(), ctx, convert::set_response).await
+        self.write(request.convert(), ctx, convert::set_response).await
     }
 
     pub(super) async fn delete(
@@ -57,7 +57,7 @@ impl Api {
         request: pb::DeleteRequest,
         ctx: Ctx,
     ) -> Result<pb::DeleteResponse> {
-        self.write(request.try_into(), ctx, convert::delete_response).await
+        self.write(request.convert(), ctx, convert::delete_response).await
     }
 
     pub(super) async fn increment(
@@ -65,7 +65,7 @@ impl Api {
         request: pb::IncrementRequest,
         ctx: Ctx,
     ) -> Result<pb::IncrementResponse> {
-        self.write(request.try_into(), ctx, convert::increment_response).await
+        self.write(request.convert(), ctx, convert::increment_response).await
     }
 
     pub(super) async fn touch(
@@ -73,7 +73,7 @@ impl Api {
         request: pb::TouchRequest,
         ctx: Ctx,
     ) -> Result<pb::TouchResponse> {
-        self.write(request.try_into(), ctx, convert::touch_response).await
+        self.write(request.convert(), ctx, convert::touch_response).await
     }
 
     pub(super) async fn edit(
@@ -81,7 +81,7 @@ impl Api {
         request: pb::EditRequest,
         ctx: Ctx,
     ) -> Result<pb::ElementsResponse> {
-        self.write(request.try_into(), ctx, convert::elements_response).await
+        self.write(request.convert(), ctx, convert::elements_response).await
     }
 
     pub(super) async fn take(
@@ -96,7 +96,7 @@ impl Api {
             let wider = write.operation.with_room(ANY_ELEMENT_ROOM).filter(|_| takes_any);
             Write { operation: wider.unwrap_or(write.operation), ..write }
         };
-        self.write(request.try_into().map(with_room), ctx, convert::elements_response).await
+        self.write(request.convert().map(with_room), ctx, convert::elements_response).await
     }
 
     /// The method `Move`, whose name is a keyword in Rust.
@@ -105,7 +105,7 @@ impl Api {
         request: pb::MoveRequest,
         ctx: Ctx,
     ) -> Result<pb::ElementsResponse> {
-        self.write(request.try_into(), ctx, convert::elements_response).await
+        self.write(request.convert(), ctx, convert::elements_response).await
     }
 
     /// Reads elements of a collection, as a batch of one read.
@@ -114,7 +114,7 @@ impl Api {
         request: pb::LookRequest,
         ctx: Ctx,
     ) -> Result<pb::ElementsResponse> {
-        let request = Request::read(request.try_into()?);
+        let request = Request::read(request.convert()?);
         self.sample(&request);
         let group = RequestBatch::new(request);
         let large_bytes = if ctx.takes_large_values { LARGEST_ELEMENT_BYTES } else { 0 };
@@ -132,7 +132,7 @@ impl Api {
         request: pb::TxnRequest,
         ctx: Ctx,
     ) -> Result<pb::TxnResponse> {
-        let write: Write = request.try_into()?;
+        let write: Write = request.convert()?;
         let session = write.session;
         let render =
             |header, outcome, clock| convert::txn_response(header, outcome, session, clock);

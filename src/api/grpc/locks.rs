@@ -6,7 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{context::Api, convert};
+use super::{
+    context::Api,
+    convert::{self, Convert},
+};
 use crate::{
     admission::Connection,
     error::{Error, Result},
@@ -38,7 +41,7 @@ impl Api {
         // The conversion below refuses a request with `fill`.
         request.fill = None;
         let _permit = self.admission.watch(1, ctx)?;
-        let read: Read = request.try_into()?;
+        let read: Read = request.convert()?;
         self.sample_read(&read.keyspace, &read.key);
         let filled = self.frontend.get_or_claim(read, fill, || self.stay_open(connection), ctx);
         let (GetResult { revision, clock, ttl_clock, found }, token) =

@@ -45,10 +45,9 @@ use super::{
 };
 use crate::{
     admission::Connection,
-    cluster::upgrade::way_back,
     observe::{Denial, Figures, Metrics, SAMPLE_MS},
     service::{Access, ClusterView, Member, MemberFigures, Overview, Refusal, RoleId},
-    state::{KeyspaceInfo, Policy},
+    state::{KeyspaceInfo, Policy, way_back},
     time::Clock,
 };
 

@@ -1481,8 +1481,8 @@ def domain(render):
 
 
 def metric_names():
-    """Every metric name in src/observe: written out, or registered without prefix."""
-    files = (REPOSITORY / "src/observe").glob("*.rs")
+    """Every metric name in crates/core/src/observe: written out, or registered without prefix."""
+    files = (REPOSITORY / "crates/core/src/observe").glob("*.rs")
     source = "".join(file.read_text() for file in files)
     registered = re.findall(r'(?:registry,|register\()\s*"([a-z_]+)"', source)
     gauges = re.findall(r'gauge\(\s*(?:&mut )?registry,\s*"([a-z_]+)"', source)

@@ -69,7 +69,7 @@ def subcommands_of(client: Client, name: bytes) -> dict[bytes, Arguments]:
 def sources() -> dict[str, bytes]:
     """The code of the Redis API by module, without its tests."""
     found = defaultdict(bytes)
-    for path in sorted((ROOT / "src/api/redis").rglob("*.rs")):
+    for path in sorted((ROOT / "crates/redis/src").rglob("*.rs")):
         found[path.stem] += path.read_bytes().partition(b"#[cfg(test)]")[0]
     return dict(found)
 

@@ -7,7 +7,7 @@
 mod bugs;
 mod model;
 #[allow(dead_code, reason = "only the parts that decide are explored")]
-#[path = "../../../src/raft/lease_rules.rs"]
+#[path = "../../../crates/core/src/raft/lease_rules.rs"]
 mod rules;
 
 use bugs::Bug;

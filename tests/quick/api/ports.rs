@@ -136,7 +136,7 @@ impl Ports {
                 Ok(())
             }),
             tokio::spawn(async move {
-                redis::serve(redis_listeners, redis_deps, redis_stopped).await;
+                redis::serve(redis_listeners, redis_deps, Box::pin(redis_stopped)).await;
                 Ok(())
             }),
         ];

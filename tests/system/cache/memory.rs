@@ -130,7 +130,7 @@ async fn ten_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
 /// Kills so many leaders, and writes so many times the cap before each kill and after the last.
 async fn the_cap_holds(leaders: u64, caps_between: u64) {
     let limit = memory_limit();
-    let cap = larder::cluster::memory_budget::MemoryBudget::of(limit).entries;
+    let cap = larder::admission::memory_budget::MemoryBudget::of(limit).entries;
     let args =
         ["--memory-limit", &limit.to_string(), "--snapshot-log-bytes", "32Mi"].map(str::to_owned);
     let mut cluster = Cluster::start(&Options { args: args.to_vec(), ..Options::default() }).await;

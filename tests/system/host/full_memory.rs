@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use larder::{cluster::memory_budget::MemoryBudget, memory::Watermarks, proto::v1 as pb};
+use larder::{admission::memory_budget::MemoryBudget, memory::Watermarks, proto::v1 as pb};
 use pb::batch_operation::Operation;
 use rand::RngExt;
 use tokio::{

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use larder::{cluster::memory_budget::MemoryBudget, proto::v1 as pb};
+use larder::{admission::memory_budget::MemoryBudget, proto::v1 as pb};
 
 use super::{
     cgroup::{Group, LIMIT, Version},

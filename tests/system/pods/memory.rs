@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use larder::{
-    cluster::memory_budget::MemoryBudget,
+    admission::memory_budget::MemoryBudget,
     error::Result,
     service::{Consistency, Ctx},
-    state::FEATURE_LEVEL,
-    state::{Applied, Command, Condition, Found, LimitsInfo, Operation, Query, Ttl, ValueType},
+    state::{
+        Applied, Command, Condition, FEATURE_LEVEL, Found, LimitsInfo, Operation, Query, Ttl,
+        ValueType,
+    },
 };
 
 use super::fleet::{Fleet, Options, SOON, converges, stays};

@@ -20,15 +20,15 @@ use self::redis_servers::RedisServers;
 pub use self::run::run;
 use super::{ConsistencyName, Failure, transfer::import::SourceAddress};
 use crate::{
-    api::redis::database_of_keyspace,
     bench::{
         Distribution, LarderOptions, Mode, Options, Pacing, ReadConsistency, RedisLogin,
         RedisTarget, Routed, Workload, WorkloadKind,
     },
     client::ClientKeys,
-    config::ByteSize,
     error::{Error, Result},
+    redis::database_of_keyspace,
     state::{DEFAULT_KEYSPACE_NAME, MAX_VALUE_BYTES},
+    units::ByteSize,
 };
 
 /// The variable with the URL of a Redis server.

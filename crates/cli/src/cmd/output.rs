@@ -109,7 +109,7 @@ pub(crate) fn error_json(code: &str, reason: &str, applied: &str, message: &str)
 }
 
 /// Prints a line to standard error. Ignores errors: nothing else can report them.
-pub(crate) fn complain(line: &str) {
+pub fn complain(line: &str) {
     say(Level::WARN, line);
 }
 
@@ -306,7 +306,7 @@ fn visible(text: &str) -> String {
 }
 
 /// Creates a table for terminals and pipes. The columns in `numbers` are right-aligned.
-pub(crate) fn table(columns: &[&str], numbers: &[&str]) -> Table {
+pub fn table(columns: &[&str], numbers: &[&str]) -> Table {
     Table::new(Style::Plain, columns, numbers)
 }
 

@@ -26,14 +26,14 @@ const ENDING: [(Signal, &str); 14] = [
 ];
 
 /// Received signals. From the first call on, they no longer end the process.
-pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
+pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     /// Listens for all signals that would end the process.
     ///
     /// A signal that the process ignores from its start stays ignored, as `nohup` wants. The
     /// exceptions are SIGTERM and SIGINT: scripts start background commands without the latter.
-    pub(crate) fn ending() -> Result<Self, Failure> {
+    pub fn ending() -> Result<Self, Failure> {
         let ignored = ignored();
         let wanted = ENDING.map(|(signal, _)| signal).into_iter().filter(|signal| {
             matches!(*signal, Signal::TERM | Signal::INT)
@@ -51,7 +51,7 @@ impl Signals {
     }
 
     /// Waits for the next signal.
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub async fn next(&mut self) -> Signal {
         poll_fn(|context| {
             let mut all = self.0.iter_mut();
             let came = all
@@ -68,7 +68,7 @@ pub(crate) fn ended_by(signal: i32) -> Failure {
 }
 
 /// The signal's name, as in `kill -l`.
-pub(crate) fn name(signal: Signal) -> &'static str {
+pub fn name(signal: Signal) -> &'static str {
     ENDING.iter().find(|(other, _)| *other == signal).map_or("a signal", |(_, name)| name)
 }
 

@@ -26,7 +26,7 @@ macro_rules! accounts {
 
 accounts! {
     /// The data, the history of changes, sessions, locks, and the allocator's rounding.
-    /// `cluster::memory_budget` divides it.
+    /// `memory_budget` divides it.
     STATE: Share, Size::Remainder;
     /// Code, threads, openraft's tables, and messages in flight.
     PROGRAM: Share, OfLimit(|limit| mib(96) - CLIENT_STATE.of(limit), FREE);

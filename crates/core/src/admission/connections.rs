@@ -320,19 +320,19 @@ impl Connections {
 
 impl Connection {
     /// The only connection of a port, for tests.
-    #[cfg(any(test, fuzzing))]
-    pub(crate) fn alone() -> Arc<Self> {
+    #[cfg(any(test, feature = "fuzz"))]
+    pub fn alone() -> Arc<Self> {
         Self::alone_from([127, 0, 0, 1])
     }
 
     /// The only connection of a port, from this address, for tests.
-    #[cfg(any(test, fuzzing))]
-    pub(crate) fn alone_from(address: [u8; 4]) -> Arc<Self> {
+    #[cfg(any(test, feature = "fuzz"))]
+    pub fn alone_from(address: [u8; 4]) -> Arc<Self> {
         Self::alone_in(&PortGroup::default(), address)
     }
 
     /// The same on a port of this group.
-    #[cfg(any(test, fuzzing))]
+    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn alone_in(group: &PortGroup, address: [u8; 4]) -> Arc<Self> {
         Connections::new(1, None, group).open(SocketAddr::from((address, 1000)))
     }
@@ -495,18 +495,18 @@ impl Connection {
     }
 
     /// Returns when the connection must close at once.
-    pub(crate) async fn cut(&self) {
+    pub async fn cut(&self) {
         self.cut.cancelled().await;
     }
 
     /// Whether the connection must close at once.
-    pub(crate) fn is_cut(&self) -> bool {
+    pub fn is_cut(&self) -> bool {
         self.cut.is_cancelled()
     }
 
     /// While this is set, the port does not drop the connection's work, because that would lose a
     /// popped job. The protocol must then heed [`Self::cut`] itself.
-    pub(crate) fn defer_cut(&self, defers: bool) {
+    pub fn defer_cut(&self, defers: bool) {
         self.defers_cut.store(defers, Relaxed);
     }
 

@@ -55,7 +55,7 @@ impl MemoryBudget {
     }
 
     /// The usable memory changes in multiples of this.
-    pub(super) fn step(&self) -> u64 {
+    pub fn step(&self) -> u64 {
         (self.entries / STEP_PART).max(1)
     }
 

@@ -3,6 +3,7 @@
 //! | module | what it limits |
 //! |---|---|
 //! | [`accounts`] | the table of all accounts of memory, from which the others take their sizes |
+//! | [`memory_budget`] | the state's account: keys, the watch history, sessions and locks |
 //! | `connections` | open connections, and the loans of free memory that they share |
 //! | `permits` | [`Admission`]: concurrent requests and streams. It owns the budgets below |
 //! | `request_budget`, `backlog` | large requests that have arrived and have not run |
@@ -29,6 +30,7 @@ mod connections;
 pub mod event_loop;
 mod heartbeat;
 mod large_writes;
+pub mod memory_budget;
 mod overdraft;
 mod permits;
 mod request_budget;
@@ -54,4 +56,4 @@ pub use soft_limit::SoftLimit;
 pub use work::{
     ITEM_BYTES, Presence, ThreadTime, WorkPool, WorkQuota, is_large, offload, offload_polls, quota,
 };
-pub(crate) use work::{run_with_restarts, too_long};
+pub use work::{run_with_restarts, too_long};

@@ -216,12 +216,12 @@ impl ResponsePermit {
     }
 
     /// How many bytes it is for.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.units() * UNIT + self.borrowed_bytes()
     }
 
     /// How many of them are borrowed.
-    pub(crate) fn borrowed_bytes(&self) -> usize {
+    pub fn borrowed_bytes(&self) -> usize {
         Loan::bytes_of(&self.loan)
     }
 
@@ -235,7 +235,7 @@ impl ResponsePermit {
     }
 
     /// The same for several permits, or whatever else must last as long.
-    pub(crate) fn hold_all(permits: impl Send + 'static, response: Bytes) -> Bytes {
+    pub fn hold_all(permits: impl Send + 'static, response: Bytes) -> Bytes {
         Bytes::from_owner(Held { response, _permits: permits })
     }
 }

@@ -32,7 +32,7 @@ mod rotation;
 mod tls;
 
 use larder_client::credentials::files;
-pub(crate) use larder_client::credentials::tls::provider;
+pub use larder_client::credentials::tls::provider;
 pub use larder_client::credentials::{ClientKeys, authorities};
 
 pub use foreign::to_foreign;

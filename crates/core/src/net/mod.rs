@@ -29,7 +29,7 @@ pub use http::{Handler, Http1, Http2, Protocol, http2_builder};
 pub use http2::{ClientHttp2, RequestBody};
 pub use one_task::InPlace;
 pub use port::{Options as PortOptions, serve};
-#[cfg(any(test, fuzzing))]
-pub(crate) use redis::fuzz;
+#[cfg(feature = "fuzz")]
+pub use redis::fuzz;
 pub use redis::{RedisConnection, RedisReply, redis_request};
 pub use tls::{IsNode, PortTls, Refusal};

@@ -3,8 +3,8 @@
 //! The caller sees each reply in the read buffer, without a copy, so that a benchmark of the server
 //! measures little of the client.
 
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
 
 use std::{
     future::{Future, poll_fn},

@@ -90,7 +90,11 @@ const REPORTED: [&str; 1] = ["openraft"];
 /// Libraries that log nothing, because Larder receives and reports their errors.
 const SILENT: [&str; 1] = ["kube_client"];
 /// The crates whose modules `larder` re-exports.
-const CRATES: [&str; 3] = ["larder_base", "larder_state", "larder_store"];
+const CRATES: [&str; 5] =
+    ["larder_base", "larder_state", "larder_store", "larder_core", "larder_cli"];
+/// The modules of `larder` that are whole crates.
+const WHOLE_CRATES: [(&str, &str); 3] =
+    [("state", "larder_state"), ("store", "larder_store"), ("api::redis", "larder_redis")];
 
 /// Parses a level (`off`, `error`, `warn`, `info`, `debug`, `trace`) or a comma-separated list of
 /// `target=level` pairs.
@@ -136,9 +140,11 @@ pub fn parse_level(level: &str) -> Result<Targets> {
         // Users name a module by its public path, whichever crate it is in.
         if let Some(module) = directive.strip_prefix("larder::") {
             all.extend(CRATES.map(|name| format!("{name}::{module}")));
-            // `state` and `store` are whole crates.
-            if module.starts_with("state") || module.starts_with("store") {
-                all.push(format!("larder_{module}"));
+            let (path, level) = module.split_once('=').unwrap_or_default();
+            for (whole, name) in WHOLE_CRATES {
+                // A directive also covers the modules inside the one that it names.
+                let inner = path.strip_prefix(whole).or(whole.starts_with(path).then_some(""));
+                all.extend(inner.map(|inner| format!("{name}{inner}={level}")));
             }
         }
     }
@@ -308,6 +314,13 @@ mod tests {
 
         let level = parse_level("off,larder::store::log=info").unwrap();
         assert!(level.would_enable("larder_store::log::recover", &Level::INFO));
+        for module in ["api", "api::redis", "api::redis::node"] {
+            let level = parse_level(&format!("off,larder::{module}=info")).unwrap();
+            assert!(level.would_enable("larder_redis::node::clients", &Level::INFO), "{module}");
+            assert!(!level.would_enable("larder_core::raft", &Level::INFO), "{module}");
+        }
+        let level = parse_level("off,larder::observe=info").unwrap();
+        assert!(level.would_enable(module_path!(), &Level::INFO));
     }
 
     #[test]

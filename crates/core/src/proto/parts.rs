@@ -11,7 +11,7 @@ use prost_types::{FileDescriptorSet, field_descriptor_proto::Label};
 use super::v1::DESCRIPTORS;
 
 const LINK_DESCRIPTORS: &[u8] =
-    include_bytes!("../../proto/generated/larder.link.v1.descriptors.bin");
+    include_bytes!("../../../../proto/generated/larder.link.v1.descriptors.bin");
 
 /// The fields of a message that hold parts, by number. The value is the type of the part: empty if
 /// it is not a message.

@@ -285,7 +285,7 @@ impl Node {
 
     /// As [`Self::propose`], for a small command of the leader itself. It overtakes the writes of
     /// clients, and their queue cannot refuse it.
-    pub(crate) async fn propose_own(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
+    pub async fn propose_own(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
         let cost = self.cost_of(&decoded(&command)?);
         self.propose_with(command, &cost, Priority::Leader, WriteDeadline::at(deadline)).await
     }

@@ -266,7 +266,7 @@ impl Peers {
     }
 
     /// This node's identity, in the form that the handshake compares.
-    pub(crate) fn identity(&self) -> NodeIdentity {
+    pub fn identity(&self) -> NodeIdentity {
         let me = &self.local_node;
         NodeIdentity {
             name: me.name.clone(),

@@ -46,7 +46,7 @@ impl AtomicRead {
     }
 
     /// `None` if there is no operation, or one of them writes.
-    pub(crate) fn of_operations(operations: &[TxnOperation], part: ValuePart) -> Option<Self> {
+    pub fn of_operations(operations: &[TxnOperation], part: ValuePart) -> Option<Self> {
         let read = |operation: &TxnOperation| match operation {
             TxnOperation::Get(key) => Some((key.clone(), None, part)),
             TxnOperation::Query(key, look) => Some((key.clone(), Some(look.clone()), part)),
@@ -56,14 +56,15 @@ impl AtomicRead {
     }
 
     /// Never empty.
-    pub(crate) fn keys(&self) -> &[KeyRead] {
+    pub fn keys(&self) -> &[KeyRead] {
         match &self.0 {
             Keys::One(read) => std::slice::from_ref(read),
             Keys::Several(reads) => reads,
         }
     }
 
-    pub(crate) fn key_bytes(&self) -> usize {
+    /// The bytes of all its keys together.
+    pub fn key_bytes(&self) -> usize {
         self.keys().iter().map(|(key, ..)| key.len()).sum()
     }
 
@@ -80,7 +81,7 @@ impl AtomicRead {
     }
 
     /// One read for each hash slot, because a spread keyspace has no state across slots.
-    pub(crate) fn by_slot(&self) -> (Vec<Self>, SlotOrder) {
+    pub fn by_slot(&self) -> (Vec<Self>, SlotOrder) {
         let (mut indexes, mut slots) = (HashMap::new(), Vec::<Vec<KeyRead>>::new());
         let index_of = |read: &KeyRead| {
             if planted::has(Bug::TornSlots) {
@@ -100,7 +101,7 @@ impl AtomicRead {
 }
 
 /// Where [`AtomicRead::by_slot`] has put each key.
-pub(crate) struct SlotOrder {
+pub struct SlotOrder {
     /// For each key, the index of its read.
     indexes: Vec<usize>,
     /// For each read, the number of its keys.
@@ -109,7 +110,7 @@ pub(crate) struct SlotOrder {
 
 impl SlotOrder {
     /// Turns the results of the slots into those of the keys, in their original order.
-    pub(crate) fn restore(
+    pub fn restore(
         self,
         results: impl Iterator<Item = Completed>,
     ) -> impl Iterator<Item = Completed> {
@@ -121,7 +122,7 @@ impl SlotOrder {
 
 impl Completed {
     /// Turns the result of an [`AtomicRead`] into one for each of its `count` keys.
-    pub(crate) fn into_keys(self, count: usize) -> impl Iterator<Item = Self> {
+    pub fn into_keys(self, count: usize) -> impl Iterator<Item = Self> {
         let Self { outcome, ttl_clock } = self;
         let (several, same) = match outcome {
             Ok(Outcome::Txn { results, .. }) => (results, None),

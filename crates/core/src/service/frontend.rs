@@ -220,7 +220,7 @@ impl Frontend {
     }
 
     /// As `write`, for a caller that has already checked the hash slots (`check_slots`).
-    pub(crate) fn write_in_any_slots(
+    pub fn write_in_any_slots(
         &self,
         write: Write,
         mut ctx: Ctx,
@@ -305,7 +305,7 @@ impl Frontend {
     }
 
     /// As `read`, for a query whose type names its response.
-    pub(crate) fn read_typed<Q: TypedQuery>(
+    pub fn read_typed<Q: TypedQuery>(
         &self,
         name: &KeyspaceName,
         query: impl Fn(u32) -> Q,

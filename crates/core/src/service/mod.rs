@@ -40,7 +40,7 @@ mod replica;
 mod request;
 mod response;
 mod routing;
-pub(crate) mod streams;
+pub mod streams;
 mod txn;
 
 pub use larder_client::terms::Consistency;
@@ -60,9 +60,9 @@ pub use auth::audit::{Refusal, record_command};
 pub use auth::guard::Guard;
 pub use auth::tenants::warn_of_shared_databases;
 pub use cache::{Cache, Permissions, ReplicaInfo};
-#[cfg(any(test, fuzzing))]
-pub(crate) use cross_shard::fuzz;
-pub(crate) use cross_shard::{
+#[cfg(feature = "fuzz")]
+pub use cross_shard::fuzz;
+pub use cross_shard::{
     anywhere::{Owner, Routable, run_anywhere},
     split::PartitionVisitor,
     watch_starts::WatchStarts,
@@ -86,7 +86,7 @@ pub use operations::bulk_delete::BulkDeleted;
 pub use operations::executor::{BatchDone, BatchResult, Overflow, too_many_values};
 pub use operations::follower::{PartitionUpdate, PartitionWatcher};
 pub use operations::leases::{Fill, LockWait, Locked};
-pub(crate) use operations::reading::{MAX_ATOMIC_READ_BYTES, read_too_large};
+pub use operations::reading::{MAX_ATOMIC_READ_BYTES, read_too_large};
 pub use operations::scan::{
     Chunk, ChunkEnd, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, RunningScan, Scan, ScanEntry,
 };

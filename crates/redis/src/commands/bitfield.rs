@@ -13,18 +13,16 @@ use super::{
 };
 use crate::{
     admission::quota,
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer, number},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::operations::string,
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
     },
+    protocol::{
+        arguments::{Arguments, integer, number},
+        errors::SYNTAX,
+        reply::Reply,
+    },
+    values::operations::string,
 };
 
 /// The commands of this file.

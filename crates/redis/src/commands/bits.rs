@@ -7,20 +7,18 @@ use bytes::Bytes;
 use super::strings::overwrite;
 use crate::{
     admission::quota,
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer, number},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::operations::{plain_set, string, write},
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
+    },
+    protocol::{
+        arguments::{Arguments, integer, number},
+        errors::SYNTAX,
+        reply::Reply,
     },
     service::CheckedTxn,
     state::{MAX_VALUE_BYTES, METERED_LEVEL, Operation, Ttl},
+    values::operations::{plain_set, string, write},
 };
 
 /// The commands of this file.

@@ -15,17 +15,15 @@ use super::{
     help::{self, other_subcommand},
 };
 use crate::{
-    api::redis::{
-        node::{Node, clients::ClientHandle, messages::invalidations::id_reply, pause::MAX_PAUSE},
-        planning::command::Run,
-        protocol::{
-            arguments::{Arguments, check_arity, integer, number, subcommand},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        session::client::{Client, Replies},
+    node::{Node, clients::ClientHandle, messages::invalidations::id_reply, pause::MAX_PAUSE},
+    planning::command::Run,
+    protocol::{
+        arguments::{Arguments, check_arity, integer, number, subcommand},
+        errors::SYNTAX,
+        reply::Reply,
     },
     service::Access,
+    session::client::{Client, Replies},
 };
 
 /// The first word of a command that goes to other members.

@@ -6,22 +6,20 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
 use crate::{
-    api::redis::{
-        node::{
-            clients::ClientHandle,
-            messages::{
-                caching::{CachedReads, Caching},
-                invalidations::id_reply,
-                tracking::TrackingOptions,
-            },
+    node::{
+        clients::ClientHandle,
+        messages::{
+            caching::{CachedReads, Caching},
+            invalidations::id_reply,
+            tracking::TrackingOptions,
         },
-        protocol::{
-            arguments::{Arguments, check_arity, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        session::client::Client,
     },
+    protocol::{
+        arguments::{Arguments, check_arity, integer},
+        errors::SYNTAX,
+        reply::Reply,
+    },
+    session::client::Client,
     state::MAX_KEY_BYTES,
 };
 

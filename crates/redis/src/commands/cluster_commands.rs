@@ -16,18 +16,16 @@ use super::{
 };
 use crate::{
     admission::{quota, run_with_restarts},
-    api::redis::{
-        node::topology::{ClusterNode, ClusterShard, Port, Topology},
-        planning::command::{Command, Flag, Keys, Run},
-        protocol::{
-            arguments::{Arguments, check_arity, integer, subcommand},
-            reply::Reply,
-        },
-        session::client::Client,
-    },
     error::{Error, Rejection},
     net::HostPort,
+    node::topology::{ClusterNode, ClusterShard, Port, Topology},
+    planning::command::{Command, Flag, Keys, Run},
+    protocol::{
+        arguments::{Arguments, check_arity, integer, subcommand},
+        reply::Reply,
+    },
     service::{ClusterView, queries::FreezePartitions},
+    session::client::Client,
     state::{
         DEFAULT_KEYSPACE_NAME, PartitionMap, PartitionSet, Range, Right, SLOTS, SLOTS_OF_PARTITION,
         View, partition_of_slot, slot,

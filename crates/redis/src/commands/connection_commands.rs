@@ -9,20 +9,18 @@ use super::{
     help,
 };
 use crate::{
-    api::redis::{
-        node::{REDIS_VERSION, messages::invalidations::id_reply},
-        planning::command::{Command, Flag, Keys, Run},
-        protocol::{
-            arguments::{Arguments, integer, number},
-            databases::keyspace_of,
-            errors::SYNTAX,
-            reply::{Reply, Version},
-        },
-        session::{caller::Caller, client::Client},
-    },
     error::Error,
+    node::{REDIS_VERSION, messages::invalidations::id_reply},
     observe::Denial,
+    planning::command::{Command, Flag, Keys, Run},
+    protocol::{
+        arguments::{Arguments, integer, number},
+        databases::keyspace_of,
+        errors::SYNTAX,
+        reply::{Reply, Version},
+    },
     service::KeyspaceName,
+    session::{caller::Caller, client::Client},
     state::DATABASES,
 };
 

@@ -19,30 +19,28 @@ use super::{
 };
 use crate::{
     admission::{WorkQuota, run_with_restarts},
-    api::redis::{
-        node::{costs::CostClass, messages::tracking::WrittenKey},
-        planning::command::{Command, Flag, Keys, Run},
-        protocol::{
-            arguments::{Arguments, number},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        session::{
-            caller::ReadModifyWrite,
-            client::{Client, TIMEOUT},
-            forward::words_in,
-        },
-        values::{date::date_of, operations::write, rdb},
-    },
     error::Error,
+    node::{costs::CostClass, messages::tracking::WrittenKey},
+    planning::command::{Command, Flag, Keys, Run},
     planted::{self, Bug},
     proto::link::{Words, redis_command::Work as Wanted},
+    protocol::{
+        arguments::{Arguments, number},
+        errors::SYNTAX,
+        reply::Reply,
+    },
     service::{
         CheckedTxn, Consistency, KeyspaceName, Owner, Reach, RoleId, Routable, Write, run_anywhere,
         wrong_outcome,
     },
+    session::{
+        caller::ReadModifyWrite,
+        client::{Client, TIMEOUT},
+        forward::words_in,
+    },
     state::{Operation, Outcome, Relocated, Relocation, TouchCondition, TtlChange, validate_key},
     time::UnixMillis,
+    values::{date::date_of, operations::write, rdb},
 };
 
 /// The commands of this file.

@@ -6,29 +6,27 @@ use bytes::Bytes;
 
 use crate::{
     admission::{Collection, quota},
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            date::date_of,
-            operations::{plain_set, write},
-            rdb::{self, Value},
-        },
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
     },
     planted::{self, Bug},
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
+    },
     service::CheckedTxn,
     state::{
         Edit, End, Field, Fields, HashEdit, MAX_TTL_MS, Operation, Score, ScoreRule,
         TouchCondition, Ttl, TtlChange, ValueType, Versioned, validate_key,
     },
     time::UnixMillis,
+    values::{
+        date::date_of,
+        operations::{plain_set, write},
+        rdb::{self, Value},
+    },
 };
 
 /// The commands of this file.

@@ -3,16 +3,14 @@
 use bytes::Bytes;
 
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
+    },
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
     },
     state::{MAX_TTL_MS, Operation, Outcome, TouchCondition, Ttl, TtlChange, Versioned},
     time::UnixMillis,

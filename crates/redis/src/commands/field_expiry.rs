@@ -8,24 +8,22 @@ use std::collections::{HashMap, HashSet}; // lookup only: by the names in a comm
 use bytes::Bytes;
 
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer, number},
-            reply::Reply,
-        },
-        session::caller::Caller,
-        values::operations::{next_typed, write},
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
+    },
+    protocol::{
+        arguments::{Arguments, integer, number},
+        reply::Reply,
     },
     service::CheckedTxn,
+    session::caller::Caller,
     state::{
         CollectionQuery, CollectionResult, HashEdit, Operation, TouchCondition, Ttl, TxnOperation,
         ValueType, Wanted, validate_key,
     },
     time::UnixMillis,
+    values::operations::{next_typed, write},
 };
 
 /// The commands of this file.

@@ -22,26 +22,24 @@ use super::{
     scripts, table,
 };
 use crate::{
-    api::redis::{
-        node::{
-            catalog::Catalog,
-            library::{self, Function, Library, NO_WRITES, OTHER_FLAGS},
-            script_cache::Script,
-        },
-        planning::{
-            command::{Command, Flag, Keys, Run, Source},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, check_arity, subcommand},
-            reply::Reply,
-        },
-        scripting::{lua, stored_libraries::KEYSPACE},
-        session::client::Client,
-        values::{pattern::Pattern, rdb},
-    },
     error::Error,
+    node::{
+        catalog::Catalog,
+        library::{self, Function, Library, NO_WRITES, OTHER_FLAGS},
+        script_cache::Script,
+    },
+    planning::{
+        command::{Command, Flag, Keys, Run, Source},
+        plan::Plan,
+    },
+    protocol::{
+        arguments::{Arguments, check_arity, subcommand},
+        reply::Reply,
+    },
+    scripting::{lua, stored_libraries::KEYSPACE},
     service::Consistency,
+    session::client::Client,
+    values::{pattern::Pattern, rdb},
 };
 
 /// The commands of this file.

@@ -1,5 +1,5 @@
 //! The geospatial commands. A geospatial index is a sorted set whose scores are
-//! [geohashes](crate::api::redis::values::geohash).
+//! [geohashes](crate::values::geohash).
 //!
 //! All searches share `Search`: it reads the ranges of geohashes that cover a circle or a box,
 //! and keeps the members inside that shape.
@@ -10,26 +10,24 @@ use bytes::Bytes;
 
 use crate::{
     admission::quota,
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            elements::store,
-            geohash::{Point, Shape},
-            scores,
-        },
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
     },
     planted::{self, Bug},
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
+    },
     service::CheckedTxn,
     state::{CollectionQuery, CollectionResult, Score, ScoreRule, Span, ValueType, Wanted},
     threshold,
+    values::{
+        elements::store,
+        geohash::{Point, Shape},
+        scores,
+    },
 };
 
 const SORTED_SET: ValueType = ValueType::SortedSet;

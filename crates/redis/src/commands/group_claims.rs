@@ -6,21 +6,19 @@ use bytes::Bytes;
 
 use crate::{
     admission::quota,
-    api::redis::{
-        planning::plan::Plan,
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            consumer_group::{ConsumerGroup, idle},
-            group_reads::{DeliveryCapacity, MAX_ENTRIES},
-            pending::{pending, pending_one},
-            stream_entries::{ENTRY_STEPS, bound, find, id},
-        },
+    planning::plan::Plan,
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
     },
     state::{EntryId, Pending, validate_key},
+    values::{
+        consumer_group::{ConsumerGroup, idle},
+        group_reads::{DeliveryCapacity, MAX_ENTRIES},
+        pending::{pending, pending_one},
+        stream_entries::{ENTRY_STEPS, bound, find, id},
+    },
 };
 
 /// How pending entries go to another consumer.

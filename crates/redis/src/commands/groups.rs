@@ -17,28 +17,26 @@ use super::{
 };
 use crate::{
     admission::{Collection, quota},
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-            wait::Wait,
-        },
-        protocol::{
-            arguments::{Arguments, check_arity, integer, subcommand},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            consumer_group::{ConsumerGroup, idle, last_of, no_group},
-            group_reads::{GroupRead, MAX_ENTRIES},
-            operations::write,
-            pending::{count, pending, pending_one, search},
-            stream_entries::{ENTRY_STEPS, STREAM, bound, id, last, stream},
-            stream_metadata::{MetadataChanges, splice},
-        },
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
+        wait::Wait,
+    },
+    protocol::{
+        arguments::{Arguments, check_arity, integer, subcommand},
+        errors::SYNTAX,
+        reply::Reply,
     },
     service::CheckedTxn,
     state::{Edit, End, EntryId, Operation, StreamMetadata, validate_key},
+    values::{
+        consumer_group::{ConsumerGroup, idle, last_of, no_group},
+        group_reads::{GroupRead, MAX_ENTRIES},
+        operations::write,
+        pending::{count, pending, pending_one, search},
+        stream_entries::{ENTRY_STEPS, STREAM, bound, id, last, stream},
+        stream_metadata::{MetadataChanges, splice},
+    },
 };
 
 /// The commands of this file, and XCLAIM, XAUTOCLAIM and XINFO.

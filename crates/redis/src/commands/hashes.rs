@@ -3,27 +3,25 @@
 use bytes::Bytes;
 
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::{NOT_AN_INTEGER, SYNTAX},
-            reply::Reply,
-        },
-        values::{
-            decimal,
-            elements::{ElementScan, counted, random},
-            operations::{next_typed, write},
-            pattern::Pattern,
-        },
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
+    },
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::{NOT_AN_INTEGER, SYNTAX},
+        reply::Reply,
     },
     service::outcomes::HashOutcome,
     state::{
         CollectionQuery, CollectionResult, Field, Fields, HashEdit, Operation, Span, Ttl,
         TxnOperation, ValueType, Wanted, validate_key,
+    },
+    values::{
+        decimal,
+        elements::{ElementScan, counted, random},
+        operations::{next_typed, write},
+        pattern::Pattern,
     },
 };
 

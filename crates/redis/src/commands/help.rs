@@ -1,6 +1,6 @@
 //! What a command with subcommands replies to `HELP` and to a subcommand that it does not have.
 
-use crate::api::redis::{
+use crate::{
     planning::command::Subcommands,
     protocol::{
         arguments::{Arguments, check_arity},

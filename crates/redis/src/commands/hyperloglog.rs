@@ -12,16 +12,14 @@ use bytes::Bytes;
 use super::strings::rewrite;
 use crate::{
     admission::quota,
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{arguments::Arguments, reply::Reply},
-        values::operations::{plain_set, string, write},
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
     },
+    protocol::{arguments::Arguments, reply::Reply},
     service::CheckedTxn,
     state::Ttl,
+    values::operations::{plain_set, string, write},
 };
 
 /// The commands of this file.

@@ -13,19 +13,17 @@ use super::{
     slowlog::{self, Setting},
 };
 use crate::{
-    api::redis::{
-        node::{REDIS_VERSION, topology::Port},
-        protocol::{
-            arguments::{Arguments, check_arity, number, subcommand},
-            reply::Reply,
-        },
-        session::client::Client,
-        values::{date::date_of, pattern::Pattern},
-    },
+    node::{REDIS_VERSION, topology::Port},
     observe::{Limit, ReadCount, cpus},
+    protocol::{
+        arguments::{Arguments, check_arity, number, subcommand},
+        reply::Reply,
+    },
     service::ReadinessCheck,
+    session::client::Client,
     state::{DATABASES, DEFAULT_KEYSPACE_NAME, KeyspaceInfo, Policy, database_id, is_database},
     time::UnixMillis,
+    values::{date::date_of, pattern::Pattern},
 };
 
 /// The wanted sections of INFO.

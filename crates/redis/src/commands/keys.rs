@@ -5,28 +5,26 @@ use futures::{FutureExt, future::BoxFuture};
 
 use crate::{
     admission::quota,
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer, number},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        session::client::Client,
-        values::{
-            operations::{next, write},
-            pattern::Pattern,
-        },
-    },
     error::Error,
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
+    },
     planted::{self, Bug},
+    protocol::{
+        arguments::{Arguments, integer, number},
+        errors::SYNTAX,
+        reply::Reply,
+    },
     service::ValuePart,
+    session::client::Client,
     state::{
         Condition, DEFAULT_KEYSPACE_NAME, METERED_LEVEL, Operation, Outcome, PartitionSet, Range,
         Right, ScanCursor, Ttl, TxnOperation, View, ViewEntry, validate_key,
+    },
+    values::{
+        operations::{next, write},
+        pattern::Pattern,
     },
 };
 

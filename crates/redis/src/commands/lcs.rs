@@ -4,18 +4,16 @@ use bytes::Bytes;
 
 use crate::{
     admission::quota,
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::operations::string,
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
     },
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
+    },
+    values::operations::string,
 };
 
 /// The commands of this file.

@@ -3,20 +3,18 @@
 use bytes::Bytes;
 
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-            wait::{Wait, timeout},
-        },
-        protocol::{
-            arguments::{Arguments, check_arity, integer},
-            errors::{SYNTAX, WRONG_TYPE},
-            reply::Reply,
-        },
-        values::elements::{counted, names, positive, take},
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
+        wait::{Wait, timeout},
+    },
+    protocol::{
+        arguments::{Arguments, check_arity, integer},
+        errors::{SYNTAX, WRONG_TYPE},
+        reply::Reply,
     },
     state::{CollectionResult, Edit, End, Span, Take, ValueType, Wanted},
+    values::elements::{counted, names, positive, take},
 };
 
 const LIST: ValueType = ValueType::List;

@@ -4,16 +4,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::info::Lines;
 use crate::{
-    api::redis::{
-        protocol::{
-            arguments::{Arguments, check_arity},
-            reply::Reply,
-        },
-        session::client::Client,
-    },
     memory,
     observe::{host_memory_bytes, resident_bytes},
+    protocol::{
+        arguments::{Arguments, check_arity},
+        reply::Reply,
+    },
     service::Status,
+    session::client::Client,
 };
 
 /// The most counted bytes of the node's keys since its start.

@@ -2,7 +2,7 @@
 //!
 //! The limits of subscribers apply: a client that reads too slowly loses its connection.
 
-use crate::api::redis::{
+use crate::{
     planning::command::{Command, Flag, Keys, Run},
     protocol::{arguments::Arguments, reply::Reply},
     session::{

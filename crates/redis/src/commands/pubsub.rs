@@ -2,7 +2,7 @@
 //!
 //! A message reaches the subscribers on all nodes at most once, and in one order
 //! ([`Messaging::publish`](crate::service::Messaging::publish)). The members tell each other their
-//! subscribers ([`subscriptions`](crate::api::redis::node::messages::subscriptions)). Sharded
+//! subscribers ([`subscriptions`](crate::node::messages::subscriptions)). Sharded
 //! Pub/Sub has a namespace of its own, which patterns do not match: inside the cluster, the name of
 //! a shard channel has a prefix. `internal_name` and `sharded` add it, and `shown` removes it.
 
@@ -13,23 +13,21 @@ use bytes::Bytes;
 
 use super::help::{self, other_subcommand};
 use crate::{
-    api::redis::{
-        node::messages::{
-            channels::{Kind, Subscriber, gets_notifications, sharded, shown},
-            invalidations::INVALIDATION_CHANNEL,
-        },
-        planning::{
-            command::{Command, Keys, Run},
-            topics::Topics,
-        },
-        protocol::{
-            arguments::{Arguments, check_arity, subcommand},
-            reply::Reply,
-        },
-        session::client::Client,
-        values::pattern::Pattern,
+    node::messages::{
+        channels::{Kind, Subscriber, gets_notifications, sharded, shown},
+        invalidations::INVALIDATION_CHANNEL,
     },
+    planning::{
+        command::{Command, Keys, Run},
+        topics::Topics,
+    },
+    protocol::{
+        arguments::{Arguments, check_arity, subcommand},
+        reply::Reply,
+    },
+    session::client::Client,
     state::{Right, partition},
+    values::pattern::Pattern,
 };
 
 /// The commands of this file.

@@ -8,19 +8,17 @@ use futures::{FutureExt, future::BoxFuture};
 
 use super::help::{self, other_subcommand};
 use crate::{
-    api::redis::{
-        node::script_cache::{Header, sha1},
-        planning::command::{Command, Flag, Keys, Run, Source},
-        protocol::{
-            arguments::{Arguments, check_arity, subcommand},
-            reply::Reply,
-        },
-        scripting::{
-            lua, members,
-            stored::{self, KEYSPACE},
-        },
-        session::client::Client,
+    node::script_cache::{Header, sha1},
+    planning::command::{Command, Flag, Keys, Run, Source},
+    protocol::{
+        arguments::{Arguments, check_arity, subcommand},
+        reply::Reply,
     },
+    scripting::{
+        lua, members,
+        stored::{self, KEYSPACE},
+    },
+    session::client::Client,
     state::DEFAULT_KEYSPACE_NAME,
 };
 

@@ -11,24 +11,22 @@ use super::{
     table::{self, FAMILIES},
 };
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, check_arity, integer, number, subcommand},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        session::client::Client,
-        values::{
-            date::{clock, date_of},
-            pattern::Pattern,
-        },
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
     },
+    protocol::{
+        arguments::{Arguments, check_arity, integer, number, subcommand},
+        errors::SYNTAX,
+        reply::Reply,
+    },
+    session::client::Client,
     state::{ENTRY_OVERHEAD_BYTES, Summary, ValueType, Versioned},
     time::UnixMillis,
+    values::{
+        date::{clock, date_of},
+        pattern::Pattern,
+    },
 };
 
 /// The commands of this file.

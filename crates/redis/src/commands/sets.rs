@@ -4,20 +4,18 @@ use bytes::Bytes;
 
 use crate::{
     admission::Collection,
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            elements::{count_common, scan},
-            plan::Plan,
-        },
-        protocol::{arguments::Arguments, errors::SYNTAX, reply::Reply},
-        values::{
-            combine::{Combination, all_elements, combined, share},
-            elements::{counted, counted_keys, names, positive, random, store, take},
-            operations::write,
-        },
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        elements::{count_common, scan},
+        plan::Plan,
     },
+    protocol::{arguments::Arguments, errors::SYNTAX, reply::Reply},
     state::{Edit, Operation, Score, Span, ValueType, Wanted},
+    values::{
+        combine::{Combination, all_elements, combined, elements_of, share},
+        elements::{counted, counted_keys, names, positive, random, store, take},
+        operations::write,
+    },
 };
 
 const SET: ValueType = ValueType::Set;
@@ -155,8 +153,8 @@ fn smove(arguments: &Arguments) -> Result<Plan, Reply> {
     let (from, to) = (arguments[1].clone(), arguments[2].clone());
     let member = arguments[3].clone();
     Plan::optimistic([&arguments[1], &arguments[2]], move |txn| {
-        let Some(source) = txn.elements_of(&from, SET)? else { return Ok(Reply::Integer(0)) };
-        txn.elements_of(&to, SET)?;
+        let Some(source) = elements_of(txn, &from, SET)? else { return Ok(Reply::Integer(0)) };
+        elements_of(txn, &to, SET)?;
         let has_member = source.score(&member).is_some();
         if has_member && from != to {
             let edit = |key: &Bytes, edit| {

@@ -4,15 +4,13 @@
 
 use super::help::{self, other_subcommand};
 use crate::{
-    api::redis::{
-        planning::command::{Command, Keys, Run},
-        protocol::{
-            arguments::{Arguments, check_arity, integer, number, subcommand},
-            reply::Reply,
-        },
-        session::client::Client,
-    },
     observe::{SlowEntry, SlowLog, SlowRequest},
+    planning::command::{Command, Keys, Run},
+    protocol::{
+        arguments::{Arguments, check_arity, integer, number, subcommand},
+        reply::Reply,
+    },
+    session::client::Client,
 };
 
 /// The commands of this file.

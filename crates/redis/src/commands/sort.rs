@@ -7,20 +7,18 @@ use bytes::Bytes;
 
 use crate::{
     admission::{Collection, quota},
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::{SYNTAX, WRONG_TYPE},
-            reply::Reply,
-        },
-        values::{elements::store, operations::string, scores},
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
+    },
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::{SYNTAX, WRONG_TYPE},
+        reply::Reply,
     },
     service::CheckedTxn,
     state::{CollectionQuery, Score, ValueType, Wanted},
+    values::{elements::store, operations::string, scores},
 };
 
 /// The commands of this file.

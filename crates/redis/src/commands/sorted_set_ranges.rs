@@ -3,19 +3,17 @@
 use bytes::Bytes;
 
 use crate::{
-    api::redis::{
-        planning::plan::Plan,
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            elements::{members, store},
-            scores::{by_name, by_score},
-        },
+    planning::plan::Plan,
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
     },
     state::{CollectionQuery, Span, ValueType, Wanted},
+    values::{
+        elements::{members, store},
+        scores::{by_name, by_score},
+    },
 };
 
 const SORTED_SET: ValueType = ValueType::SortedSet;

@@ -4,20 +4,18 @@ use bytes::Bytes;
 
 use crate::{
     admission::{Collection, quota},
-    api::redis::{
-        planning::{elements::count_common, plan::Plan},
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            combine::{Combination, all_elements, combined, share},
-            elements::{counted_keys, members, store},
-            scores::score,
-        },
+    planning::{elements::count_common, plan::Plan},
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
     },
     state::{Score, ValueType},
+    values::{
+        combine::{Combination, all_elements, combined, share},
+        elements::{counted_keys, members, store},
+        scores::score,
+    },
 };
 
 const SORTED_SET: ValueType = ValueType::SortedSet;

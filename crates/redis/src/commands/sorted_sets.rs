@@ -4,20 +4,18 @@ use bytes::Bytes;
 
 use super::{sorted_set_ranges as ranges, sorted_set_unions as unions};
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            elements::scan,
-            plan::Plan,
-            wait::{Wait, timeout},
-        },
-        protocol::{arguments::Arguments, errors::SYNTAX, reply::Reply},
-        values::{
-            elements::{counted, members, positive, random, take},
-            scores::{by_name, by_score, score, shown},
-        },
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        elements::scan,
+        plan::Plan,
+        wait::{Wait, timeout},
     },
+    protocol::{arguments::Arguments, errors::SYNTAX, reply::Reply},
     state::{CollectionResult, Edit, End, Score, ScoreRule, Span, ValueType, Wanted},
+    values::{
+        elements::{counted, members, positive, random, take},
+        scores::{by_name, by_score, score, shown},
+    },
 };
 
 const SORTED_SET: ValueType = ValueType::SortedSet;

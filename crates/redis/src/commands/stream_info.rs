@@ -10,20 +10,18 @@ use bytes::Bytes;
 use super::help::{self, other_subcommand};
 use crate::{
     admission::{Collection, quota},
-    api::redis::{
-        planning::plan::Plan,
-        protocol::{
-            arguments::{Arguments, check_arity, integer, subcommand},
-            errors::SYNTAX,
-            reply::{MAX_REPLY_BYTES, Reply, TOO_MANY_VALUES},
-        },
-        values::{
-            consumer_group::{last_of, no_group},
-            pending::{self, pending},
-            stream_entries::{entries, entry, last, lower_bound, stream},
-        },
+    planning::plan::Plan,
+    protocol::{
+        arguments::{Arguments, check_arity, integer, subcommand},
+        errors::SYNTAX,
+        reply::{MAX_REPLY_BYTES, Reply, TOO_MANY_VALUES},
     },
     state::{EntryId, Pending, Removed, StreamMetadata, validate_key},
+    values::{
+        consumer_group::{last_of, no_group},
+        pending::{self, pending},
+        stream_entries::{entries, entry, last, lower_bound, stream},
+    },
 };
 
 /// The steps of the request's quota that describing one consumer group costs.

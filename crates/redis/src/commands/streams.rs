@@ -9,25 +9,23 @@ use bytes::Bytes;
 
 use crate::{
     admission::Collection,
-    api::redis::{
-        planning::{
-            command::{Command, Keys, Run},
-            plan::Plan,
-            wait::{After, StreamRead, Wait, milliseconds},
-        },
-        protocol::{
-            arguments::{Arguments, check_arity, integer},
-            errors::SYNTAX,
-            reply::{MAX_REPLY_BYTES, Reply},
-        },
-        values::{
-            operations::write,
-            stream_entries::{STREAM, bound, entries, find, id, last, lower_bound, stream},
-            stream_metadata::{delete_entries, set_last},
-        },
+    planning::{
+        command::{Command, Keys, Run},
+        plan::Plan,
+        wait::{After, StreamRead, Wait, milliseconds},
+    },
+    protocol::{
+        arguments::{Arguments, check_arity, integer},
+        errors::SYNTAX,
+        reply::{MAX_REPLY_BYTES, Reply},
     },
     service::CheckedTxn,
     state::{Edit, End, EntryId, Operation, Removed, validate_key},
+    values::{
+        operations::write,
+        stream_entries::{STREAM, bound, entries, find, id, last, lower_bound, stream},
+        stream_metadata::{delete_entries, set_last},
+    },
 };
 
 /// The commands of this file.

@@ -6,25 +6,23 @@ use bytes::{Bytes, BytesMut};
 
 use super::expiry::{Expiry, Unit};
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            decimal,
-            operations::{Operations, Transaction, next, plain_set, string, write},
-        },
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
+    },
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
     },
     service::{CheckedTxn, ValuePart},
     state::{
         Condition, LARGEST_VALUE_BYTES, Operation, Outcome, TouchCondition, Ttl, TtlChange,
         TxnOperation, ValueType, validate_value,
+    },
+    values::{
+        decimal,
+        operations::{Operations, Transaction, next, plain_set, string, write},
     },
 };
 

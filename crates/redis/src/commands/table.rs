@@ -10,7 +10,7 @@ use super::{
     functions, geo, groups, hashes, hyperloglog, keys, lcs, lists, monitor, pubsub, scripts,
     server_commands, sets, slowlog, sort, sorted_sets, streams, strings, transactions,
 };
-use crate::api::redis::{
+use crate::{
     node::script_cache::split_keys,
     planning::command::{Command, Flag, Keys, Run, after_streams},
     protocol::{arguments::Arguments, reply::Reply},

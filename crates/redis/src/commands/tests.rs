@@ -6,21 +6,19 @@ use bytes::Bytes;
 
 use super::table;
 use crate::{
-    api::redis::{
-        node::{messages::channels::Channels, script_cache::Script},
-        planning::{command::Run, plan::Plan},
-        protocol::reply::Reply,
-        scripting::lua,
-        session::caller::Caller,
-        values::operations::Operations,
-    },
     error::Error,
+    node::{messages::channels::Channels, script_cache::Script},
+    planning::{command::Run, plan::Plan},
+    protocol::reply::Reply,
+    scripting::lua,
     service::{Access, CheckedTxn, Completed, RoleId},
+    session::caller::Caller,
     state::{
         Command, Extent, Found, LogPosition, Machine, Operation, OptimisticTxn, Outcome, Query,
         Stamp, Ttl, TtlChange, TxnOperation, ValueType, Versioned,
     },
     time::UnixMillis,
+    values::operations::Operations,
 };
 
 const DAY: i64 = 86_400_000;

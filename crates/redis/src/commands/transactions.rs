@@ -11,28 +11,26 @@ use futures::{FutureExt, future::BoxFuture};
 
 use super::{scripts, table};
 use crate::{
-    api::redis::{
-        planning::{
-            command::{Command, Flag, Keys, Run},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::{Arguments, number},
-            reply::Reply,
-            request::{ARGUMENT_BYTES, bytes_of_copy},
-        },
-        session::{
-            client::Client,
-            queue::{Queue, Transactions},
-        },
-        values::operations::Operations,
-    },
     error,
+    planning::{
+        command::{Command, Flag, Keys, Run},
+        plan::Plan,
+    },
     planted::{self, Bug},
+    protocol::{
+        arguments::{Arguments, number},
+        reply::Reply,
+        request::{ARGUMENT_BYTES, bytes_of_copy},
+    },
+    session::{
+        client::Client,
+        queue::{Queue, Transactions},
+    },
     state::{
         Compare, Longest, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, TxnOperation, ValueLimit,
         validate_key,
     },
+    values::operations::Operations,
 };
 
 /// The commands of this file.

@@ -8,23 +8,21 @@ use tokio::time::Instant;
 
 use super::command_timer::count_rejected;
 use crate::{
-    api::redis::{
-        commands::{
-            table,
-            transactions::{queue, takes},
-        },
-        execution::exec::read_keys,
-        node::topology::Port,
-        planning::command::{Command, Flag, Run},
-        protocol::{arguments::Arguments, errors, reply::Reply, request::bytes_of_copy},
-        session::{
-            client::{Client, Replies},
-            queue::Transactions,
-        },
+    commands::{
+        table,
+        transactions::{queue, takes},
     },
     error::Error,
+    execution::exec::read_keys,
+    node::topology::Port,
     observe::Denial,
+    planning::command::{Command, Flag, Run},
+    protocol::{arguments::Arguments, errors, reply::Reply, request::bytes_of_copy},
     service::Consistency,
+    session::{
+        client::{Client, Replies},
+        queue::Transactions,
+    },
 };
 
 impl Client {

@@ -12,18 +12,16 @@ use tokio::time::{Instant, sleep_until};
 use super::{Handler, arrived, ends::End};
 use crate::{
     admission::run_with_restarts,
-    api::redis::{
-        execution::blocking::poll::PollResult,
-        node::wait_queues::Ticket,
-        planning::{
-            command::{Command, Flag, Run},
-            wait::{After, Aim, Wait},
-        },
-        protocol::reply::Reply,
-        session::client::TIMEOUT,
-    },
     error::{Error, Rejection},
+    execution::blocking::poll::PollResult,
+    node::wait_queues::Ticket,
+    planning::{
+        command::{Command, Flag, Run},
+        wait::{After, Aim, Wait},
+    },
+    protocol::reply::Reply,
     service::Consistency,
+    session::client::TIMEOUT,
     state::Take,
 };
 

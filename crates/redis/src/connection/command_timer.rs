@@ -8,16 +8,13 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::api::redis::session::queue::Queue;
 use crate::{
-    api::redis::{
-        commands::table::{self, FAMILIES},
-        node::command_stats::{CommandStats, Name, Sums},
-        planning::command::{Command, Flag, Run},
-        protocol::arguments::Arguments,
-        session::{client::Client, monitoring::redacted},
-    },
+    commands::table::{self, FAMILIES},
+    node::command_stats::{CommandStats, Name, Sums},
     observe::{RequestKind, SlowRequest},
+    planning::command::{Command, Flag, Run},
+    protocol::arguments::Arguments,
+    session::{client::Client, monitoring::redacted, queue::Queue},
 };
 
 /// The most commands of a group in the slow log. A long pipeline would push out all others, and

@@ -13,32 +13,30 @@ use super::{
     route::{Facts, Kind, Route, choose},
 };
 use crate::{
-    api::redis::{
-        commands::{client_command, help::other_subcommand, monitor, pubsub, table, transactions},
-        execution::{
-            exec,
-            function_calls::{self, CachedCall},
-            prepared::Prepared,
-            remote::{
-                message::{Origin, RemoteCommand, RemoteStep},
-                queue::short_script,
-            },
-            script_calls,
+    commands::{client_command, help::other_subcommand, monitor, pubsub, table, transactions},
+    execution::{
+        exec,
+        function_calls::{self, CachedCall},
+        prepared::Prepared,
+        remote::{
+            message::{Origin, RemoteCommand, RemoteStep},
+            queue::short_script,
         },
-        node::pacing,
-        planning::{
-            command::{Command, Flag, Run},
-            plan::Plan,
-            topics,
-            wait::Wait,
-        },
-        protocol::{arguments::Arguments, reply::Reply, request::copied},
-        scripting::lua,
-        session::queue::Queue,
-        values::operations::Operations,
+        script_calls,
     },
+    node::pacing,
     observe::{RedisRoute, SlowRequest},
+    planning::{
+        command::{Command, Flag, Run},
+        plan::Plan,
+        topics,
+        wait::Wait,
+    },
+    protocol::{arguments::Arguments, reply::Reply, request::copied},
+    scripting::lua,
+    session::queue::Queue,
     shortcuts::Shortcut,
+    values::operations::Operations,
 };
 
 /// Parses the arguments of a blocking command.

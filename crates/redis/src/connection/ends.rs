@@ -16,9 +16,7 @@
 
 use std::{future::pending, io, sync::Arc};
 
-use crate::{
-    admission::Connection, api::redis::node::clients::ClientHandle, service::CredentialLifetime,
-};
+use crate::{admission::Connection, node::clients::ClientHandle, service::CredentialLifetime};
 
 /// Why a connection ends.
 #[derive(Debug)]

@@ -10,19 +10,17 @@ use std::pin::pin;
 use super::{Handler, ends::End};
 use crate::{
     admission::{WorkQuota, run_with_restarts},
-    api::redis::{
-        execution::remote::{
-            message::{Origin, RemoteCommand},
-            queue::{CommandOrReply, LeaderCommands},
-            send::PartitionCommands,
-        },
-        node::pacing,
-        planning::plan::Plan,
-        protocol::reply::Reply,
-        session::{caller::ReadModifyWrite, client::ReadIndex},
-    },
     error::Error,
+    execution::remote::{
+        message::{Origin, RemoteCommand},
+        queue::{CommandOrReply, LeaderCommands},
+        send::PartitionCommands,
+    },
+    node::pacing,
     observe::RedisRoute,
+    planning::plan::Plan,
+    protocol::reply::Reply,
+    session::{caller::ReadModifyWrite, client::ReadIndex},
     state::Right,
 };
 

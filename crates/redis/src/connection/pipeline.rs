@@ -19,22 +19,20 @@ use super::{
 };
 use crate::{
     admission::{ITEM_BYTES, WorkQuota, offload},
-    api::redis::{
-        execution::remote::message::RemoteCommand,
-        node::messages::tracking::WrittenKey,
-        protocol::reply::{MAX_REPLY_BYTES, Reply},
-        session::client::Client,
-        values::operations::{Answer, Operations, Outcomes, Transaction, next_typed},
-    },
     error::{Error, Rejection},
+    execution::remote::message::RemoteCommand,
+    node::messages::tracking::WrittenKey,
     observe::RedisRoute,
     planted::{self, Bug},
+    protocol::reply::{MAX_REPLY_BYTES, Reply},
     service::{
         AtomicRead, Completed, Frontend, Overflow, Published, ReadKeys, Request, RequestBatch,
         outcomes::CommitOutcome, read_too_large,
     },
+    session::client::Client,
     state::{MAX_BATCH_BYTES, METERED_LEVEL, Operation, Outcome, Txn, TxnOperation},
     threshold,
+    values::operations::{Answer, Operations, Outcomes, Transaction, next_typed},
 };
 
 threshold! {

@@ -9,18 +9,16 @@
 //! - A transaction stays on the node on which it has begun.
 
 use crate::{
-    api::redis::{
-        commands::table,
-        node::{
-            Node,
-            topology::{ClusterNode, Port},
-        },
-        planning::command::Command,
-        protocol::{arguments::Arguments, reply::Reply},
-        session::client::Client,
-    },
+    commands::table,
     net::HostPort,
+    node::{
+        Node,
+        topology::{ClusterNode, Port},
+    },
+    planning::command::Command,
+    protocol::{arguments::Arguments, reply::Reply},
     service::{Consistency, KeyOwner},
+    session::client::Client,
     state::{DEFAULT_KEYSPACE_NAME, slot},
 };
 

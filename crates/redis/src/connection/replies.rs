@@ -12,17 +12,15 @@ use super::{
 };
 use crate::{
     admission::{WorkQuota, offload},
-    api::redis::{
-        execution::blocking::unsent::UnsentPop,
-        node::{
-            messages::inbox::{AwaitGuard, Inbox},
-            pacing,
-        },
-        planning::command::Flag,
-        protocol::reply::Reply,
-    },
+    execution::blocking::unsent::UnsentPop,
     memory,
+    node::{
+        messages::inbox::{AwaitGuard, Inbox},
+        pacing,
+    },
     observe::RedisRoute,
+    planning::command::Flag,
+    protocol::reply::Reply,
 };
 
 /// With this much free memory, messages do not wait for the response budget. Other clients may hold

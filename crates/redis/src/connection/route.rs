@@ -22,9 +22,9 @@
 //! the libraries instead.
 
 use crate::{
-    api::redis::values::operations::Operations,
     shortcuts::Shortcut,
     state::{MAX_TXN_ANSWER_BYTES, TxnOperation},
+    values::operations::Operations,
 };
 
 /// How a command runs. A *copy* is a copy-on-write snapshot of the keyspace.

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    api::redis::values::operations::Answer,
     error::Error,
     service::{
         Completed,
         outcomes::{CommitOutcome, typed},
     },
     state::{Operation, Outcome, Txn, TxnOperation, slot},
+    values::operations::Answer,
 };
 
 /// Groups the operations into one transaction for each hash slot. `answer` still gets one outcome

@@ -9,16 +9,14 @@ use tokio::sync::OwnedMutexGuard;
 use super::{Handler, ends::End, wire::BACKLOG_BYTES};
 use crate::{
     admission::RequestBudget,
-    api::redis::{
-        commands::{table, transactions::takes},
-        planning::command::Run,
-        protocol::{
-            arguments::Arguments,
-            request::{OPERATION_BYTES, bytes_of_copy, copied},
-        },
-        session::{client::TIMEOUT, queue::Transactions},
-    },
+    commands::{table, transactions::takes},
     error,
+    planning::command::Run,
+    protocol::{
+        arguments::Arguments,
+        request::{OPERATION_BYTES, bytes_of_copy, copied},
+    },
+    session::{client::TIMEOUT, queue::Transactions},
 };
 
 fn is_exec(arguments: &Arguments) -> bool {

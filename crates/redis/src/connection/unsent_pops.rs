@@ -9,7 +9,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::api::redis::execution::blocking::unsent::UnsentPop;
+use crate::execution::blocking::unsent::UnsentPop;
 
 /// A client that gets so much without a reset is reading.
 const MAX_DOUBTED_BYTES: usize = 1 << 20;

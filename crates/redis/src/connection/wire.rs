@@ -47,17 +47,13 @@ use crate::{
         ClientWait, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
         RequestMemory, ResponseBudget, ResponsePermit, Shortage, socket,
     },
-    api::redis::protocol::reply::Version,
-    api::redis::{
-        execution::blocking::unsent::UnsentPop,
-        node::{Node, clients::ClientHandle},
-        protocol::reply::Output,
-    },
     context::POP_TIMEOUT,
-    error,
-    error::Error,
+    error::{self, Error},
+    execution::blocking::unsent::UnsentPop,
     memory::{self, SocketCharge},
     net::Stream,
+    node::{Node, clients::ClientHandle},
+    protocol::reply::{Output, Version},
 };
 
 /// How long a request may make no progress.

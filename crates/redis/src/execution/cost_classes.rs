@@ -8,7 +8,7 @@ use super::{
     remote::message::{RemoteCommand, RemoteStep},
     script_calls::source,
 };
-use crate::{api::redis::node::costs::CostClass, service::RoleId};
+use crate::{node::costs::CostClass, service::RoleId};
 
 impl CostClass {
     /// The class of a command.
@@ -40,7 +40,7 @@ impl CostClass {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::redis::node::costs::Costs;
+    use crate::node::costs::Costs;
 
     #[test]
     fn two_measurements_change_a_prediction_and_only_that_of_their_class() {

@@ -18,32 +18,30 @@ use super::{
 };
 use crate::{
     admission::offload,
-    api::redis::{
-        commands::{scripts, table},
-        node::script_cache::Script,
-        planning::{
-            command::{Run, Source},
-            plan::Plan,
-        },
-        protocol::{
-            arguments::Arguments,
-            errors,
-            reply::{MAX_REPLY_BYTES, Reply},
-            words::unpack_words,
-        },
-        scripting::lua,
-        session::{
-            caller::ReadModifyWrite,
-            client::Client,
-            queue::{Queue, Transactions},
-        },
-        values::operations::{Answer, Operations, Transaction},
+    commands::{scripts, table},
+    node::script_cache::Script,
+    planning::{
+        command::{Run, Source},
+        plan::Plan,
     },
+    protocol::{
+        arguments::Arguments,
+        errors,
+        reply::{MAX_REPLY_BYTES, Reply},
+        words::unpack_words,
+    },
+    scripting::lua,
     service::{ValuePart, read_too_large},
+    session::{
+        caller::ReadModifyWrite,
+        client::Client,
+        queue::{Queue, Transactions},
+    },
     state::{
         ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS,
         METERED_LEVEL, TxnOperation,
     },
+    values::operations::{Answer, Operations, Transaction},
 };
 
 /// The keys that the commands since MULTI read.

@@ -9,15 +9,13 @@ use super::{
     script_calls::source,
 };
 use crate::{
-    api::redis::{
-        commands::{scripts, table},
-        node::{catalog::Catalog, costs::CostClass, library::Library, script_cache::split_keys},
-        planning::command::Source,
-        protocol::{arguments::Arguments, reply::Reply},
-        scripting::stored_libraries::LibraryVersion,
-        session::client::Client,
-    },
+    commands::{scripts, table},
+    node::{catalog::Catalog, costs::CostClass, library::Library, script_cache::split_keys},
+    planning::command::Source,
+    protocol::{arguments::Arguments, reply::Reply},
+    scripting::stored_libraries::LibraryVersion,
     service::Consistency,
+    session::client::Client,
 };
 
 const NOT_FOUND: &str = "ERR Function not found";

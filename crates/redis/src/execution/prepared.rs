@@ -10,7 +10,7 @@ use super::{
     function_calls,
     script_calls::{by_sha1, cached_script, source, text_of, with_text},
 };
-use crate::api::redis::{
+use crate::{
     commands::scripts,
     node::script_cache::Script,
     protocol::{arguments::Arguments, reply::Reply},

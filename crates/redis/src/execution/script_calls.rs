@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::api::redis::{
+use crate::{
     commands::{scripts::check_reader, table},
     node::script_cache::{Header, Script, Scripts, split_keys},
     planning::command::{Run, Source},

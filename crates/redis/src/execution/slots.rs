@@ -8,15 +8,12 @@ use bytes::Bytes;
 
 use super::remote::message::{RemoteCommand, RemoteStep};
 use crate::{
-    api::redis::{
-        commands::table,
-        planning::command::{Command, Keys, Run},
-        protocol::arguments::Arguments,
-        protocol::words::unpack_words,
-        session::client::Client,
-    },
+    commands::table,
     error::{Rejection, Result},
+    planning::command::{Command, Keys, Run},
+    protocol::{arguments::Arguments, words::unpack_words},
     service::Reach,
+    session::client::Client,
     state::{PartitionSet, common_slot},
 };
 

@@ -26,9 +26,10 @@ use bytes::Bytes;
 
 use super::library::{self, Function, Library};
 use crate::{
-    api::redis::{protocol::reply::Reply, values::operations::plain_set},
     error::Error,
+    protocol::reply::Reply,
     state::{MAX_VALUE_BYTES, Operation, Ttl},
+    values::operations::plain_set,
 };
 
 pub(crate) const SHARED_KEY: &[u8] = b"libraries";

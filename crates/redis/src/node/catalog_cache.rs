@@ -73,7 +73,7 @@ impl CatalogCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::redis::node::library::Library;
+    use crate::node::library::Library;
 
     #[test]
     fn the_least_recently_used_values_are_evicted() {

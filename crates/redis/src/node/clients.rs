@@ -16,8 +16,8 @@ use tokio::{sync::oneshot, time::Instant};
 use super::messages::invalidations::Invalidations;
 use crate::{
     admission::{Connection, SoftLimit},
-    api::redis::protocol::reply::Version,
     latch::Latch,
+    protocol::reply::Version,
     service::{Access, RoleId},
 };
 

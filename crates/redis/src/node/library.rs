@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::script_cache::sha1;
 use crate::{
-    api::redis::protocol::{reply::Reply, request::shebang_words},
+    protocol::{reply::Reply, request::shebang_words},
     state::Fields,
 };
 

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::redis::protocol::{
+use crate::protocol::{
     arguments::{Arguments, integer},
     reply::Reply,
     request::shebang_words,

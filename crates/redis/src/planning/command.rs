@@ -8,7 +8,7 @@ use super::{
     topics::{Topics, message},
     wait::Wait,
 };
-use crate::api::redis::{
+use crate::{
     protocol::{
         arguments::{Arguments, check_arity},
         reply::Reply,

@@ -4,23 +4,21 @@ use bytes::Bytes;
 
 use super::plan::Plan;
 use crate::{
-    api::redis::{
-        protocol::{
-            arguments::{Arguments, integer},
-            errors::SYNTAX,
-            reply::Reply,
-        },
-        values::{
-            combine::{Combination, all_elements, combined},
-            elements::{ElementScan, positive},
-            operations::next_typed,
-            pattern::Pattern,
-            scores,
-        },
+    protocol::{
+        arguments::{Arguments, integer},
+        errors::SYNTAX,
+        reply::Reply,
     },
     state::{
         CollectionQuery, CollectionResult, Edit, Operation, Score, Take, TxnOperation, ValueType,
         Wanted, validate_key,
+    },
+    values::{
+        combine::{Combination, all_elements, combined},
+        elements::{ElementScan, positive},
+        operations::next_typed,
+        pattern::Pattern,
+        scores,
     },
 };
 

@@ -13,17 +13,15 @@ use bytes::Bytes;
 
 use crate::{
     admission::quota,
-    api::redis::{
-        protocol::{
-            errors::WRONG_TYPE,
-            reply::{Reply, TOO_MANY_VALUES},
-        },
-        session::caller::{Caller, ReadModifyWrite},
-        values::operations::{Answer, Operations, Outcomes, next, next_typed, string},
+    protocol::{
+        errors::WRONG_TYPE,
+        reply::{Reply, TOO_MANY_VALUES},
     },
     service::{CheckedTxn, Completed, Published, ValuePart, outcomes::GetOutcome, read_too_large},
+    session::caller::{Caller, ReadModifyWrite},
     state::{LARGEST_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned, validate_key},
     time::UnixMillis,
+    values::operations::{Answer, Operations, Outcomes, next, next_typed, string},
 };
 
 /// What a command does with data.

@@ -3,10 +3,8 @@
 use bytes::Bytes;
 
 use crate::{
-    api::redis::{
-        node::messages::channels::{Kind, sharded},
-        protocol::arguments::Arguments,
-    },
+    node::messages::channels::{Kind, sharded},
+    protocol::arguments::Arguments,
     service::Published,
 };
 

@@ -11,23 +11,21 @@ use bytes::Bytes;
 use super::plan::Plan;
 use crate::{
     admission::Collection,
-    api::redis::{
-        node::wait_queues::WaitKind,
-        protocol::{
-            arguments::number,
-            errors::SYNTAX,
-            reply::{MAX_REPLY_BYTES, Reply},
-        },
-        values::{
-            elements::{at_least_one, counted_keys, take},
-            group_reads::GroupRead,
-            stream_entries::{entries, lower_bound, stream},
-        },
+    node::wait_queues::WaitKind,
+    protocol::{
+        arguments::number,
+        errors::SYNTAX,
+        reply::{MAX_REPLY_BYTES, Reply},
     },
     service::outcomes::typed,
     state::{
         CollectionQuery, CollectionResult, Edit, End, EntryId, Operation, Span, Take, TxnOperation,
         ValueType, Wanted, validate_key,
+    },
+    values::{
+        elements::{at_least_one, counted_keys, take},
+        group_reads::GroupRead,
+        stream_entries::{entries, lower_bound, stream},
     },
 };
 

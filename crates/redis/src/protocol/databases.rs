@@ -8,11 +8,11 @@ pub(crate) fn keyspace_of(database: u32) -> crate::error::Result<KeyspaceName> {
 }
 
 /// The name of that keyspace.
-pub(crate) fn keyspace_of_database(database: u32) -> String {
+pub fn keyspace_of_database(database: u32) -> String {
     if database == 0 { DEFAULT_KEYSPACE_NAME.to_owned() } else { database.to_string() }
 }
 
 /// The database of a keyspace; `None` if SELECT cannot reach it.
-pub(crate) fn database_of_keyspace(name: &str) -> Option<u32> {
+pub fn database_of_keyspace(name: &str) -> Option<u32> {
     Some(name.parse().unwrap_or(0)).filter(|database| keyspace_of_database(*database) == name)
 }

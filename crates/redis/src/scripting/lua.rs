@@ -17,7 +17,7 @@
 //! Proxy tables would protect the globals without cleaning, but would change what `pairs` sees.
 
 mod bits;
-#[cfg(any(test, fuzzing))]
+#[cfg(feature = "fuzz")]
 pub(crate) mod fuzz;
 mod json;
 mod layouts;
@@ -53,21 +53,19 @@ use self::{
 };
 use crate::{
     admission::quota,
-    api::redis::{
-        node::{
-            REDIS_VERSION,
-            script_cache::{Script, sha1},
-        },
-        planning::{
-            command::{Command, Run},
-            plan::Plan,
-        },
-        protocol::{errors::missing, reply::Reply},
-        session::caller::Caller,
-        values::scores,
+    node::{
+        REDIS_VERSION,
+        script_cache::{Script, sha1},
     },
+    planning::{
+        command::{Command, Run},
+        plan::Plan,
+    },
+    protocol::{errors::missing, reply::Reply},
     service::CheckedTxn,
+    session::caller::Caller,
     state::MAX_VALUE_BYTES,
+    values::scores,
 };
 
 /// The Lua code that sets up a new sandbox.

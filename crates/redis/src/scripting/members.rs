@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 
-use crate::api::redis::{
+use crate::{
     node::{Node, script_cache::MAX_SCRIPTS},
     session::client::Client,
 };

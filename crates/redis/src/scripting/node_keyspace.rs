@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 
 use crate::{
-    api::redis::session::client::Client,
     error::{Error, Rejection, Result},
     service::{
         Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write,
         outcomes::{CommitOutcome, typed},
         queries::ListKeyspaces,
     },
+    session::client::Client,
     state::{
         Compare, KeyspaceInfo, MAX_VALUE_BYTES, Operation, Outcome, PLACEHOLDER_CAP, Policy,
         Relation, Test, Txn, TxnOperation, Versioned, is_database,

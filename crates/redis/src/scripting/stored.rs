@@ -12,15 +12,13 @@ use tokio::time::timeout;
 
 use super::node_keyspace::NodeKeyspace;
 use crate::{
-    api::redis::{
-        node::script_cache::sha1,
-        protocol::reply::Reply,
-        session::client::{Client, TIMEOUT},
-        values::operations::plain_set,
-    },
     error::Error,
+    node::script_cache::sha1,
+    protocol::reply::Reply,
     service::{Consistency, SCRIPTS_KEYSPACE},
+    session::client::{Client, TIMEOUT},
     state::{Fields, Operation, Policy, Ttl},
+    values::operations::plain_set,
 };
 
 pub(crate) const KEYSPACE: NodeKeyspace =

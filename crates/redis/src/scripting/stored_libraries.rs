@@ -9,16 +9,14 @@ use bytes::Bytes;
 
 use super::node_keyspace::NodeKeyspace;
 use crate::{
-    api::redis::{
-        node::{
-            Node,
-            catalog::{Catalog, SHARED_KEY, StoredLibraries},
-            library,
-        },
-        protocol::reply::Reply,
-        session::client::Client,
+    node::{
+        Node,
+        catalog::{Catalog, SHARED_KEY, StoredLibraries},
+        library,
     },
+    protocol::reply::Reply,
     service::{Consistency, Ctx, FUNCTIONS_KEYSPACE},
+    session::client::Client,
     state::{MAX_VALUE_BYTES, Policy},
 };
 
@@ -30,7 +28,7 @@ pub(crate) const KEYSPACE: NodeKeyspace = NodeKeyspace {
 };
 
 /// The name, the owner and the code of each library in a value of [`KEYSPACE`].
-pub(crate) fn libraries_in(value: &[u8]) -> Vec<(String, Option<String>, Bytes)> {
+pub fn libraries_in(value: &[u8]) -> Vec<(String, Option<String>, Bytes)> {
     let all = library::decode(&Bytes::copy_from_slice(value)).into_iter();
     all.map(|library| (library.name.clone(), library.owner.clone(), library.code.clone())).collect()
 }
@@ -38,11 +36,7 @@ pub(crate) fn libraries_in(value: &[u8]) -> Vec<(String, Option<String>, Bytes)>
 /// Adds the libraries of the value `saved` to the value `present`. A library of the same name
 /// stays, unless `replace` is set. Also returns the names of the libraries that are left out
 /// because another one has a function of theirs.
-pub(crate) fn merge_libraries(
-    present: &Bytes,
-    saved: &Bytes,
-    replace: bool,
-) -> (Bytes, Vec<String>) {
+pub fn merge_libraries(present: &Bytes, saved: &Bytes, replace: bool) -> (Bytes, Vec<String>) {
     let (mut all, mut clashes) = (library::decode(present), Vec::new());
     for new in library::decode(saved) {
         let namesake = all.iter().position(|one| one.name == new.name);

@@ -4,14 +4,12 @@ use bytes::Bytes;
 
 use super::{client::Client, monitoring::quoted};
 use crate::{
-    api::redis::{
-        node::messages::channels::Channels,
-        protocol::{arguments::Arguments, reply::Reply},
-        values::date::date_of,
-    },
+    node::messages::channels::Channels,
+    protocol::{arguments::Arguments, reply::Reply},
     service::{CheckedTxn, Published, RoleId},
     state::Right,
     time::UnixMillis,
+    values::date::date_of,
 };
 
 /// The most bytes of the calls of a transaction that MONITOR shows.

@@ -15,22 +15,20 @@ use tokio::time::Instant;
 use super::{logged::RemoteCaller, queue::Transactions};
 use crate::{
     admission::{Connection, Kept, WorkQuota},
-    api::redis::{
-        node::{
-            Node,
-            catalog::Catalog,
-            clients::{ClientHandle, Profile},
-            messages::{caching::Caching, channels::Subscriber, tracking::WrittenKey},
-            topology::{ClusterNode, ClusterShard, Port},
-        },
-        protocol::{
-            arguments::Arguments,
-            errors,
-            reply::{Reply, Version},
-        },
-    },
     error::{Error, Result},
+    node::{
+        Node,
+        catalog::Catalog,
+        clients::{ClientHandle, Profile},
+        messages::{caching::Caching, channels::Subscriber, tracking::WrittenKey},
+        topology::{ClusterNode, ClusterShard, Port},
+    },
     observe::Denial,
+    protocol::{
+        arguments::Arguments,
+        errors,
+        reply::{Reply, Version},
+    },
     service::{
         Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Refusal, RoleId,
         queries::ListKeyspaces, record_command,

@@ -10,12 +10,10 @@ use super::{
 };
 use crate::{
     admission::WorkQuota,
-    api::redis::{
-        node::Node,
-        protocol::reply::{Reply, Version},
-    },
     error::Result,
+    node::Node,
     proto::link::{RedisAnswer, RedisCommand, redis_command::Work as Wanted},
+    protocol::reply::{Reply, Version},
     service::{Owner, Published, freshness},
     state::PartitionSet,
 };

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 
 use super::remote_replies::{RemoteReplies, encode_reply};
 use crate::{
-    api::redis::protocol::reply::{Reply, Version},
     error::{Error, Result},
     proto::link::{RedisAnswer, redis_command::Work as Wanted},
+    protocol::reply::{Reply, Version},
     service::{MAX_RUN_ANSWER_BYTES, Published},
     state::WriteNumber,
 };

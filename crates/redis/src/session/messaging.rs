@@ -13,13 +13,11 @@ use super::{
 };
 use crate::{
     admission::WorkQuota,
-    api::redis::{
-        node::{
-            messages::{channels::Subscriber, inbox::Inbox},
-            topology::Port,
-        },
-        protocol::reply::Version,
+    node::{
+        messages::{channels::Subscriber, inbox::Inbox},
+        topology::Port,
     },
+    protocol::reply::Version,
     service::{CheckedTxn, Published},
     state::Messages,
     threshold,

@@ -5,10 +5,7 @@ use std::{borrow::Cow, fmt::Display};
 use bytes::Bytes;
 
 use super::client::Client;
-use crate::{
-    api::redis::{node::Node, protocol::arguments::Arguments, values::date::date_of},
-    time::UnixMillis,
-};
+use crate::{node::Node, protocol::arguments::Arguments, time::UnixMillis, values::date::date_of};
 
 /// The most bytes that are shown of an argument.
 const SHOWN_BYTES: usize = 4096;

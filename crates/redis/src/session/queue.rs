@@ -9,14 +9,12 @@ use bytes::{Bytes, BytesMut};
 
 use super::watched_fields::WatchedFields;
 use crate::{
-    api::redis::{
-        protocol::{
-            request::{bytes_of_copy, copied},
-            words::{pack_words, unpack_words},
-        },
-        values::operations::Operations,
+    protocol::{
+        request::{bytes_of_copy, copied},
+        words::{pack_words, unpack_words},
     },
     state::{Compare, ValueLimit},
+    values::operations::Operations,
 };
 
 /// A client's watched keys, and its commands since MULTI.

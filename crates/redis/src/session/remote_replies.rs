@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::{
-    api::redis::protocol::reply::{Output, Reply, Version},
+    protocol::reply::{Output, Reply, Version},
     service::Published,
     state::Fields,
 };

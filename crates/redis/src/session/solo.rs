@@ -18,14 +18,12 @@ use super::{
 };
 use crate::{
     admission::{Presence, WorkQuota, run_with_restarts},
-    api::redis::{
-        node::{
-            costs::{CHEAP, CostClass},
-            messages::tracking::WrittenKey,
-        },
-        protocol::reply::Reply,
-    },
     error::Result,
+    node::{
+        costs::{CHEAP, CostClass},
+        messages::tracking::WrittenKey,
+    },
+    protocol::reply::Reply,
     service::{CheckedTxn, Consistency, ForwardedTxn, Reach},
     state::{Compare, Extent, Machine, OptimisticTxn, Test, Versioned},
 };

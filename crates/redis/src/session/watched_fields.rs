@@ -10,12 +10,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    api::redis::values::{older::FIELDS_LEVEL, operations::Operations},
     service::Completed,
     state::{
         CollectionQuery, Compare, MAX_VALUE_BYTES, Outcome, Test, TxnOperation, Wanted,
         bytes_of_fields,
     },
+    values::{older::FIELDS_LEVEL, operations::Operations},
 };
 
 /// The most fields that are recorded for one client. Beyond that, EXEC compares the versions of the

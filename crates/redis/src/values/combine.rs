@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{
     admission::{Collection, quota},
-    api::redis::protocol::{errors::WRONG_TYPE, reply::Reply},
+    protocol::{errors::WRONG_TYPE, reply::Reply},
     service::CheckedTxn,
     state::{Score, ValueType, validate_key},
 };
@@ -19,15 +19,13 @@ pub(crate) enum Combination {
     Difference,
 }
 
-impl CheckedTxn<'_> {
-    /// The elements of a key, which must have this type unless it is missing.
-    pub(crate) fn elements_of(
-        &mut self,
-        key: &Bytes,
-        value_type: ValueType,
-    ) -> Result<Option<Collection>, Reply> {
-        all_elements(self, std::slice::from_ref(key), &[value_type]).map(|mut all| all.remove(0))
-    }
+/// The elements of a key, which must have this type unless it is missing.
+pub(crate) fn elements_of(
+    txn: &mut CheckedTxn<'_>,
+    key: &Bytes,
+    value_type: ValueType,
+) -> Result<Option<Collection>, Reply> {
+    all_elements(txn, std::slice::from_ref(key), &[value_type]).map(|mut all| all.remove(0))
 }
 
 /// The elements of several keys. A wrong type is an error even if another key is missing.

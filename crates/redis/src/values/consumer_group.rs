@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{stream_entries::stream, stream_metadata::MetadataChanges};
 use crate::{
     admission::Collection,
-    api::redis::protocol::reply::Reply,
+    protocol::reply::Reply,
     service::CheckedTxn,
     state::{EntryId, Pending, StreamMetadata},
 };

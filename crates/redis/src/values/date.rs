@@ -6,7 +6,7 @@
 
 use super::operations::Operations;
 use crate::{
-    api::redis::protocol::reply::Reply,
+    protocol::reply::Reply,
     service::Completed,
     state::{CollectionQuery, Operation, Outcome, Ttl, TtlChange, TxnOperation, Wanted},
     time::UnixMillis,

@@ -4,7 +4,7 @@
 //! sum of usual numbers is the same. Where Redis rounds, as in `10.6 + 1000 =
 //! 1010.59999999999999998`, this sum is exact.
 
-use crate::api::redis::protocol::reply::Reply;
+use crate::protocol::reply::Reply;
 
 /// Digits after the point.
 const SCALE: u32 = 17;

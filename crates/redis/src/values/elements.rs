@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::scores;
 use crate::{
     admission::quota,
-    api::redis::protocol::{arguments::integer, errors::SYNTAX, reply::Reply},
+    protocol::{arguments::integer, errors::SYNTAX, reply::Reply},
     service::CheckedTxn,
     state::{
         CollectionResult, Condition, Elements, End, Operation, Score, Take, Ttl, ValueType, Wanted,

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     admission::{Collection, quota},
-    api::redis::protocol::reply::{MAX_REPLY_BYTES, Reply},
+    protocol::reply::{MAX_REPLY_BYTES, Reply},
     service::CheckedTxn,
     state::{EntryId, MAX_BATCH_BYTES, Pending},
 };

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::{
-    api::redis::protocol::{errors::WRONG_TYPE, reply::Reply},
     error::{Error, Rejection},
+    protocol::{errors::WRONG_TYPE, reply::Reply},
     service::{
         CheckedTxn, Completed, ValuePart,
         outcomes::{TypedOutcome, typed},

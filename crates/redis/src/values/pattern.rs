@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::{admission::quota, api::redis::protocol::reply::Reply, state::MAX_KEY_BYTES};
+use crate::{admission::quota, protocol::reply::Reply, state::MAX_KEY_BYTES};
 
 /// The longest pattern: any key, with some special characters.
 const MAX_BYTES: usize = MAX_KEY_BYTES + 64;

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     admission::{Collection, quota},
-    api::redis::protocol::reply::Reply,
+    protocol::reply::Reply,
     state::{EntryId, Fingerprint, Pending, StreamMetadata},
     threshold,
 };

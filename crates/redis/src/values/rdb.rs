@@ -12,7 +12,7 @@ use bytes::Bytes;
 use self::packed::{decompress, intset, listpack, ziplist};
 use crate::{
     admission::quota::{self, STEP_BYTES},
-    api::redis::protocol::reply::Reply,
+    protocol::reply::Reply,
     state::{LARGEST_VALUE_BYTES, MAX_VALUE_BYTES, Score},
     time::UnixMillis,
 };

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::{
-    api::redis::protocol::reply::Reply,
+    protocol::reply::Reply,
     state::{Score, Span},
 };
 

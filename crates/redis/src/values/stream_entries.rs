@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     admission::{Collection, quota},
-    api::redis::protocol::{
+    protocol::{
         errors::WRONG_TYPE,
         reply::{Reply, TOO_MANY_VALUES},
     },

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     admission::{Collection, quota},
-    api::redis::protocol::reply::Reply,
+    protocol::reply::Reply,
     service::CheckedTxn,
     state::{Edit, EntryId, Operation, Removed, StreamMetadata, compare_marks},
 };

@@ -23,6 +23,20 @@ pub fn first_release(level: u32) -> Option<&'static str> {
     RELEASES.get((level as usize).checked_sub(1)?).copied()
 }
 
+/// The notice for operators that a cluster at this level can still roll back. `highest` is the
+/// highest level that a node supports. `None` if the cluster cannot roll back.
+pub fn way_back(level: u32, highest: u32) -> Option<String> {
+    if level == 0 || level >= highest {
+        return None;
+    }
+    let release = first_release(level)
+        .map_or("an earlier release".into(), |first| format!("release {first} or later"));
+    Some(format!(
+        "this cluster can still roll back to {release}; run `larder upgrade finish` to use all \
+         features of the new release instead"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -32,5 +46,15 @@ mod tests {
         assert_eq!((first_release(0), first_release(1)), (None, Some("0.1.0")));
         assert_eq!((first_release(2), first_release(3)), (Some("0.2.0"), Some("0.3.0")));
         assert_eq!(first_release(FEATURE_LEVEL + 1), None);
+    }
+
+    #[test]
+    fn only_a_cluster_below_its_releases_level_can_go_back() {
+        assert_eq!((way_back(0, 1), way_back(1, 1), way_back(2, 1)), (None, None, None));
+        let said = way_back(1, 2).unwrap();
+        for part in ["release 0.1.0 or later;", "larder upgrade finish"] {
+            assert!(said.contains(part), "{said}");
+        }
+        assert!(way_back(98, 99).unwrap().contains("an earlier release"));
     }
 }

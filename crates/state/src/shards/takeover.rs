@@ -3,7 +3,7 @@
 //!
 //! The recovered cluster keeps the date of its recovery until all other shards have admitted it.
 //! The other shards keep the time at which each cluster last began to serve them. Only
-//! `src/service/routing/takeover.rs` compares the two; no step of the state machine depends on
+//! `crates/core/src/service/routing/takeover.rs` compares the two; no step of the state machine depends on
 //! them.
 
 use std::{collections::BTreeMap, sync::Arc};

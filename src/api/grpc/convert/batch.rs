@@ -6,7 +6,7 @@
 use prost::Message;
 
 use super::{
-    check_unset, consistency,
+    Convert, check_unset, consistency,
     elements::elements_response,
     get_response, prefixed, session,
     write::{delete_response, increment_response, set_response, touch_response},
@@ -141,40 +141,40 @@ pub(super) fn batch_operation(
     let write = match operation.operation {
         Some(Wire::Get(request)) => {
             check_unset(request.read.is_some(), "read", parent)?;
-            let Read { keyspace, key, .. } = request.try_into()?;
+            let Read { keyspace, key, .. } = request.convert()?;
             return Ok((keyspace, TxnOperation::Get(key)));
         }
         Some(Wire::Set(request)) => {
             session_unset(&request.session)?;
-            Write::try_from(request)?
+            request.convert()?
         }
         Some(Wire::Delete(request)) => {
             session_unset(&request.session)?;
-            Write::try_from(request)?
+            request.convert()?
         }
         Some(Wire::Increment(request)) => {
             session_unset(&request.session)?;
-            Write::try_from(request)?
+            request.convert()?
         }
         Some(Wire::Touch(request)) => {
             session_unset(&request.session)?;
-            Write::try_from(request)?
+            request.convert()?
         }
         Some(Wire::Edit(request)) => {
             session_unset(&request.session)?;
-            Write::try_from(request)?
+            request.convert()?
         }
         Some(Wire::Take(request)) => {
             session_unset(&request.session)?;
-            Write::try_from(request)?
+            request.convert()?
         }
         Some(Wire::Move(request)) => {
             session_unset(&request.session)?;
-            Write::try_from(request)?
+            request.convert()?
         }
         Some(Wire::Look(request)) => {
             check_unset(request.read.is_some(), "read", parent)?;
-            let Read { keyspace, key, look, .. } = request.try_into()?;
+            let Read { keyspace, key, look, .. } = request.convert()?;
             let read = look.map(|look| TxnOperation::Query(key.clone(), look));
             return Ok((keyspace, read.unwrap_or(TxnOperation::Get(key))));
         }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{consistency, session};
+use super::{Convert, consistency, session};
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
@@ -147,16 +147,16 @@ fn span(part: Option<pb::Part>) -> Result<Span> {
     }
 }
 
-impl TryFrom<pb::EditRequest> for Write {
-    type Error = Error;
+impl Convert for pb::EditRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::EditRequest) -> Result<Self> {
+    fn convert(self) -> Result<Write> {
         use pb::edit_request::Edit as Wire;
-        let pb::EditRequest { key, keyspace, r#type, edit, session: of_session } = request;
+        let pb::EditRequest { key, keyspace, r#type, edit, session: of_session } = self;
         validate_key(&key)?;
         let value_type = value_type(r#type)?;
         if value_type == ValueType::Hash {
-            return Ok(Self {
+            return Ok(Write {
                 keyspace: KeyspaceName::try_from(keyspace)?,
                 session: session(of_session)?,
                 operation: Operation::EditHash { key, edit: hash_edit(edit)? },
@@ -188,7 +188,7 @@ impl TryFrom<pb::EditRequest> for Write {
                 ));
             }
         };
-        Ok(Self {
+        Ok(Write {
             keyspace: KeyspaceName::try_from(keyspace)?,
             session: session(of_session)?,
             operation: Operation::Edit { key, value_type, edit },
@@ -196,39 +196,39 @@ impl TryFrom<pb::EditRequest> for Write {
     }
 }
 
-impl TryFrom<pb::TakeRequest> for Write {
-    type Error = Error;
+impl Convert for pb::TakeRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::TakeRequest) -> Result<Self> {
-        validate_key(&request.key)?;
-        let (value_type, session) = (value_type(request.r#type)?, session(request.session)?);
-        let end = if request.last { End::Last } else { End::First };
+    fn convert(self) -> Result<Write> {
+        validate_key(&self.key)?;
+        let (value_type, session) = (value_type(self.r#type)?, session(self.session)?);
+        let end = if self.last { End::Last } else { End::First };
         // A session keeps the popped elements in its outcome, so its limit is lower.
         let most_bytes = if session.is_some() { ONE_ELEMENT_BYTES } else { MAX_TXN_ANSWER_BYTES };
         let take = Take {
             from: (value_type != ValueType::Set).then_some(end),
-            count: request.count.max(1),
+            count: self.count.max(1),
             seed: if value_type == ValueType::Set { rand::random() } else { 0 },
             most_bytes: most_bytes as u64,
-            to: (!request.to.is_empty()).then_some((request.to, End::Last)),
+            to: (!self.to.is_empty()).then_some((self.to, End::Last)),
         };
-        let keyspace = KeyspaceName::try_from(request.keyspace)?;
-        Ok(Self {
+        let keyspace = KeyspaceName::try_from(self.keyspace)?;
+        Ok(Write {
             keyspace,
             session,
-            operation: Operation::Take { key: request.key, value_type, take },
+            operation: Operation::Take { key: self.key, value_type, take },
         })
     }
 }
 
-impl TryFrom<pb::MoveRequest> for Write {
-    type Error = Error;
+impl Convert for pb::MoveRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::MoveRequest) -> Result<Self> {
-        let pb::MoveRequest { from, to, keyspace, copy: copies, session: of_session } = request;
+    fn convert(self) -> Result<Write> {
+        let pb::MoveRequest { from, to, keyspace, copy: copies, session: of_session } = self;
         validate_key(&from)?;
         validate_key(&to)?;
-        Ok(Self {
+        Ok(Write {
             keyspace: KeyspaceName::try_from(keyspace)?,
             session: session(of_session)?,
             operation: Operation::Transfer { from, to, copies },
@@ -236,24 +236,24 @@ impl TryFrom<pb::MoveRequest> for Write {
     }
 }
 
-impl TryFrom<pb::LookRequest> for Read {
-    type Error = Error;
+impl Convert for pb::LookRequest {
+    type Request = Read;
 
-    fn try_from(request: pb::LookRequest) -> Result<Self> {
+    fn convert(self) -> Result<Read> {
         use pb::look_request::Look as Wire;
-        validate_key(&request.key)?;
-        let value_type = value_type(request.r#type)?;
+        validate_key(&self.key)?;
+        let value_type = value_type(self.r#type)?;
         let all = |limit| if limit == 0 { u64::MAX } else { limit };
-        let wanted = match request.look {
-            Some(Wire::Part(part)) if request.count_only => Wanted::Count(span(Some(part))?),
+        let wanted = match self.look {
+            Some(Wire::Part(part)) if self.count_only => Wanted::Count(span(Some(part))?),
             Some(Wire::Part(part)) => Wanted::Elements {
                 span: span(Some(part))?,
-                backwards: request.reverse,
+                backwards: self.reverse,
                 skip: 0,
-                most: all(request.limit),
+                most: all(self.limit),
             },
             Some(Wire::Members(list)) => Wanted::Members(element_values(list)),
-            Some(Wire::Rank(member)) => Wanted::Rank { member, backwards: request.reverse },
+            Some(Wire::Rank(member)) => Wanted::Rank { member, backwards: self.reverse },
             None => {
                 return Err(Error::Invalid(
                     "the look reads nothing; set one of part, members, rank".into(),
@@ -270,12 +270,12 @@ impl TryFrom<pb::LookRequest> for Read {
                     .into(),
             ));
         }
-        Ok(Self {
-            keyspace: KeyspaceName::try_from(request.keyspace)?,
-            key: request.key,
+        Ok(Read {
+            keyspace: KeyspaceName::try_from(self.keyspace)?,
+            key: self.key,
             look: Some(look),
             part: ValuePart::Whole,
-            consistency: consistency(request.read)?,
+            consistency: consistency(self.read)?,
         })
     }
 }

@@ -39,6 +39,13 @@ pub(super) use write::{
     delete_prefix, delete_response, increment_response, set_response, touch_response,
 };
 
+/// A message that is one read or one write of the service.
+pub(super) trait Convert {
+    type Request;
+
+    fn convert(self) -> Result<Self::Request>;
+}
+
 /// Reads the session of a write.
 pub(super) fn session(session: Option<pb::Session>) -> Result<Option<SessionId>> {
     let Some(pb::Session { session, sequence, first_unacknowledged }) = session else {

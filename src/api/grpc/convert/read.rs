@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::consistency;
+use super::{Convert, consistency};
 use crate::{
     error::{Error, Rejection, Result},
     proto::v1 as pb,
@@ -14,18 +14,18 @@ use crate::{
 /// The most keys in a page of a scan.
 pub(in crate::api::grpc) const MAX_SCAN_PAGE: u64 = 10_000;
 
-impl TryFrom<pb::GetRequest> for Read {
-    type Error = Error;
+impl Convert for pb::GetRequest {
+    type Request = Read;
 
-    fn try_from(request: pb::GetRequest) -> Result<Self> {
-        if request.fill.is_some() {
+    fn convert(self) -> Result<Read> {
+        if self.fill.is_some() {
             let why = "`fill` is only for a call of Get, not for a part of another call; omit it";
             return Err(Error::Invalid(why.into()));
         }
-        let keyspace = KeyspaceName::try_from(request.keyspace)?;
-        validate_key(&request.key)?;
-        let consistency = consistency(request.read)?;
-        Ok(Self { keyspace, key: request.key, look: None, part: ValuePart::Whole, consistency })
+        let keyspace = KeyspaceName::try_from(self.keyspace)?;
+        validate_key(&self.key)?;
+        let consistency = consistency(self.read)?;
+        Ok(Read { keyspace, key: self.key, look: None, part: ValuePart::Whole, consistency })
     }
 }
 

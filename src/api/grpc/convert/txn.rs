@@ -1,6 +1,7 @@
 //! Transactions.
 
 use super::{
+    Convert,
     batch::{batch_operation, operation_result},
     check_unset, prefixed, session,
 };
@@ -18,27 +19,27 @@ use crate::{
     time::UnixMillis,
 };
 
-impl TryFrom<pb::TxnRequest> for Write {
-    type Error = Error;
+impl Convert for pb::TxnRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::TxnRequest) -> Result<Self> {
-        let keyspace = KeyspaceName::try_from(request.keyspace)?;
-        let session = session(request.session)?;
-        let compares = request.compares.into_iter().enumerate().map(|(i, compare)| {
+    fn convert(self) -> Result<Write> {
+        let keyspace = KeyspaceName::try_from(self.keyspace)?;
+        let session = session(self.session)?;
+        let compares = self.compares.into_iter().enumerate().map(|(i, compare)| {
             self::compare(compare).map_err(|error| {
                 prefixed(error, &format!("compare {i} of the transaction (counted from 0): "))
             })
         });
         let operation = Operation::Txn(Txn {
             compares: compares.collect::<Result<_>>()?,
-            then: branch("then", request.then)?,
-            otherwise: branch("otherwise", request.otherwise)?,
+            then: branch("then", self.then)?,
+            otherwise: branch("otherwise", self.otherwise)?,
             ..Txn::default()
         });
         // Checks the number of operations and their total size.
         let command = Command { session, ..Command::new(operation) };
         command.validate()?;
-        Ok(Self { keyspace, session, operation: command.operation })
+        Ok(Write { keyspace, session, operation: command.operation })
     }
 }
 

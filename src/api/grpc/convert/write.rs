@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{elements::pack_elements, session, ttl, ttl_ms};
+use super::{Convert, elements::pack_elements, session, ttl, ttl_ms};
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
@@ -52,16 +52,16 @@ fn pack(hash: &pb::Hash) -> Result<Bytes> {
     Ok(Fields::pack(hash.fields.iter().map(|field| (&field.name[..], &field.value[..]))))
 }
 
-impl TryFrom<pb::SetRequest> for Write {
-    type Error = Error;
+impl Convert for pb::SetRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::SetRequest) -> Result<Self> {
-        let keyspace = KeyspaceName::try_from(request.keyspace)?;
-        validate_key(&request.key)?;
-        let (value, value_type) = match (request.hash, request.elements) {
-            (None, None) => (request.value, ValueType::String),
-            (Some(hash), None) if request.value.is_empty() => (pack(&hash)?, ValueType::Hash),
-            (None, Some(elements)) if request.value.is_empty() => pack_elements(&elements)?,
+    fn convert(self) -> Result<Write> {
+        let keyspace = KeyspaceName::try_from(self.keyspace)?;
+        validate_key(&self.key)?;
+        let (value, value_type) = match (self.hash, self.elements) {
+            (None, None) => (self.value, ValueType::String),
+            (Some(hash), None) if self.value.is_empty() => (pack(&hash)?, ValueType::Hash),
+            (None, Some(elements)) if self.value.is_empty() => pack_elements(&elements)?,
             _ => {
                 return Err(Error::Invalid(
                     "only one of value, hash and elements may be set; leave the others out".into(),
@@ -71,7 +71,7 @@ impl TryFrom<pb::SetRequest> for Write {
         if !value_type.has_elements() {
             validate_value(&value)?;
         }
-        let ttl = match (request.ttl_ms, request.keep_ttl) {
+        let ttl = match (self.ttl_ms, self.keep_ttl) {
             (None, false) => Ttl::Never,
             (None, true) => Ttl::Keep,
             (Some(ms), false) => Ttl::After(ttl("ttl_ms", ms)?),
@@ -81,66 +81,66 @@ impl TryFrom<pb::SetRequest> for Write {
                 ));
             }
         };
-        Ok(Self {
+        Ok(Write {
             keyspace,
-            session: session(request.session)?,
+            session: session(self.session)?,
             operation: Operation::Set {
-                condition: condition(request.condition)?,
-                key: request.key,
+                condition: condition(self.condition)?,
+                key: self.key,
                 value,
                 value_type,
                 ttl,
-                return_previous: request.return_previous,
+                return_previous: self.return_previous,
             },
         })
     }
 }
 
-impl TryFrom<pb::DeleteRequest> for Write {
-    type Error = Error;
+impl Convert for pb::DeleteRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::DeleteRequest) -> Result<Self> {
-        let keyspace = KeyspaceName::try_from(request.keyspace)?;
-        validate_key(&request.key)?;
-        Ok(Self {
+    fn convert(self) -> Result<Write> {
+        let keyspace = KeyspaceName::try_from(self.keyspace)?;
+        validate_key(&self.key)?;
+        Ok(Write {
             keyspace,
-            session: session(request.session)?,
+            session: session(self.session)?,
             operation: Operation::Delete {
-                key: request.key,
-                if_version: (request.if_version != 0).then_some(request.if_version),
-                return_previous: request.return_previous,
+                key: self.key,
+                if_version: (self.if_version != 0).then_some(self.if_version),
+                return_previous: self.return_previous,
             },
         })
     }
 }
 
-impl TryFrom<pb::IncrementRequest> for Write {
-    type Error = Error;
+impl Convert for pb::IncrementRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::IncrementRequest) -> Result<Self> {
-        let keyspace = KeyspaceName::try_from(request.keyspace)?;
-        validate_key(&request.key)?;
-        Ok(Self {
+    fn convert(self) -> Result<Write> {
+        let keyspace = KeyspaceName::try_from(self.keyspace)?;
+        validate_key(&self.key)?;
+        Ok(Write {
             keyspace,
-            session: session(request.session)?,
+            session: session(self.session)?,
             operation: Operation::Increment {
-                key: request.key,
-                delta: request.delta,
-                initial: request.initial.unwrap_or(0),
-                ttl_ms: request.ttl_ms.map(|ms| ttl("ttl_ms", ms)).transpose()?,
+                key: self.key,
+                delta: self.delta,
+                initial: self.initial.unwrap_or(0),
+                ttl_ms: self.ttl_ms.map(|ms| ttl("ttl_ms", ms)).transpose()?,
             },
         })
     }
 }
 
-impl TryFrom<pb::TouchRequest> for Write {
-    type Error = Error;
+impl Convert for pb::TouchRequest {
+    type Request = Write;
 
-    fn try_from(request: pb::TouchRequest) -> Result<Self> {
+    fn convert(self) -> Result<Write> {
         use pb::touch_request::Change;
-        let keyspace = KeyspaceName::try_from(request.keyspace)?;
-        validate_key(&request.key)?;
-        let change = match request.change {
+        let keyspace = KeyspaceName::try_from(self.keyspace)?;
+        validate_key(&self.key)?;
+        let change = match self.change {
             Some(Change::SetTtlMs(ms)) => TtlChange::Set(ttl("set_ttl_ms", ms)?),
             Some(Change::ExtendMs(ms)) => TtlChange::Extend(ttl("extend_ms", ms)?),
             Some(Change::Remove(true)) => TtlChange::Remove,
@@ -156,14 +156,14 @@ impl TryFrom<pb::TouchRequest> for Write {
                 ));
             }
         };
-        Ok(Self {
+        Ok(Write {
             keyspace,
-            session: session(request.session)?,
+            session: session(self.session)?,
             operation: Operation::Touch {
-                key: request.key,
+                key: self.key,
                 change,
                 condition: TouchCondition::None,
-                return_value: request.return_value,
+                return_value: self.return_value,
             },
         })
     }

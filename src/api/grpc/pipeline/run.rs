@@ -10,7 +10,7 @@ use crate::{
     admission::WorkQuota,
     api::grpc::{
         context::Api,
-        convert::{self, Batch},
+        convert::{self, Batch, Convert},
         errors, large_values,
         methods::Method,
     },
@@ -48,19 +48,19 @@ impl Operation {
         let write = |write: Result<Write>| write.map(Request::Write).map(Self::Request);
         let (method, operation) = match message {
             Some(Message::Get(request)) => {
-                (Method::Get, request.try_into().map(Request::read).map(Self::Request))
+                (Method::Get, request.convert().map(Request::read).map(Self::Request))
             }
-            Some(Message::Set(request)) => (Method::Set, write(request.try_into())),
-            Some(Message::Delete(request)) => (Method::Delete, write(request.try_into())),
-            Some(Message::Increment(request)) => (Method::Increment, write(request.try_into())),
-            Some(Message::Touch(request)) => (Method::Touch, write(request.try_into())),
-            Some(Message::Edit(request)) => (Method::Edit, write(request.try_into())),
-            Some(Message::Take(request)) => (Method::Take, write(request.try_into())),
-            Some(Message::Move(request)) => (Method::Move, write(request.try_into())),
+            Some(Message::Set(request)) => (Method::Set, write(request.convert())),
+            Some(Message::Delete(request)) => (Method::Delete, write(request.convert())),
+            Some(Message::Increment(request)) => (Method::Increment, write(request.convert())),
+            Some(Message::Touch(request)) => (Method::Touch, write(request.convert())),
+            Some(Message::Edit(request)) => (Method::Edit, write(request.convert())),
+            Some(Message::Take(request)) => (Method::Take, write(request.convert())),
+            Some(Message::Move(request)) => (Method::Move, write(request.convert())),
             Some(Message::Look(request)) => {
-                (Method::Look, request.try_into().map(Request::read).map(Self::Request))
+                (Method::Look, request.convert().map(Request::read).map(Self::Request))
             }
-            Some(Message::Txn(request)) => (Method::Txn, write(request.try_into())),
+            Some(Message::Txn(request)) => (Method::Txn, write(request.convert())),
             Some(Message::Batch(request)) => (Method::Batch, request.try_into().map(Self::Batch)),
             None => {
                 let error = "the request is empty; give one of get, set, delete, increment, touch, \

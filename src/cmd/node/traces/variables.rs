@@ -10,7 +10,7 @@ use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use opentelemetry::KeyValue;
 use opentelemetry_sdk::trace::Sampler;
 
-use crate::cmd::transfer::import::percent_decoded;
+use crate::cmd::percent_decoded;
 
 /// The time limit of an export in milliseconds, unless a variable has one.
 const EXPORT_TIMEOUT_MS: u32 = 10_000;

@@ -2,7 +2,7 @@
 
 use std::{fmt, fs};
 
-use larder::{client::ClientKeys, cluster::memory_budget::MemoryBudget, proto::v1 as pb};
+use larder::{admission::memory_budget::MemoryBudget, client::ClientKeys, proto::v1 as pb};
 use tonic::Code;
 
 use super::clients::{LARGE_KEYS, SMALL_KEYS};

@@ -20,8 +20,8 @@ use crate::{
         output::{count, table},
         progress::size_cell,
     },
-    config::ByteSize,
     state::{PLACEHOLDER_CAP, database_id},
+    units::ByteSize,
 };
 
 /// List, create, change, move and drop keyspaces.

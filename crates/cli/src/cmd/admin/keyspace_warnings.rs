@@ -3,9 +3,9 @@
 use crate::{
     client::{Keyspace, Policy},
     cmd::transfer::restore_once::RESTORED_KEYSPACE,
-    config::ByteSize,
     service::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE},
     state::{DEFAULT_KEYSPACE_NAME, database_id},
+    units::ByteSize,
 };
 
 /// A max memory below this many bytes holds few keys, so its number was probably meant as MiB.

@@ -9,8 +9,8 @@ use serde_json::json;
 use super::status::{has_several_shards, name_of, shard_cell};
 use crate::{
     client::{Client, EndpointStatus, NodeStatus},
-    cluster::upgrade,
     cmd::{Failure, Printer, output::table},
+    state,
 };
 
 /// Show and finish an upgrade.
@@ -136,7 +136,7 @@ fn rollback_notices(all: &[EndpointStatus]) -> BTreeMap<u32, Option<String>> {
     let of_shard = |shard: u32| {
         let nodes = || answered().filter(|status| status.shard == shard);
         let highest = |level: fn(&NodeStatus) -> u32| nodes().map(level).max().unwrap_or(0);
-        upgrade::way_back(
+        state::way_back(
             highest(|status| status.feature_level),
             highest(|status| status.feature_level_offered),
         )

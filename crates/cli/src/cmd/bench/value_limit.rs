@@ -7,8 +7,8 @@ use super::redis_servers::RedisServers;
 use crate::{
     bench::Workload,
     client::Client,
-    config::ByteSize,
     error::{Error, Result},
+    units::ByteSize,
 };
 
 pub(super) async fn check_cluster(client: &Client, workload: &Workload) -> Result<()> {

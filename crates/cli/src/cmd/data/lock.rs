@@ -33,10 +33,10 @@ use crate::{
     client::{Client, ClientError, Lock, LockOptions},
     cmd::{
         Failure, Printer, duration,
-        environment::LOCK_TOKEN,
         flags::InKeyspace,
         positive_duration,
         signals::{Signals, ended_by},
+        variables::LOCK_TOKEN,
     },
 };
 

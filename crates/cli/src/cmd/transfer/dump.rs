@@ -14,13 +14,13 @@ use tonic::Code;
 
 use super::{dump_redis::RedisCommands, line, long_line, scan_parts::Scanner};
 use crate::{
-    api::redis::{database_of_keyspace, libraries_in},
     client::{AnyValue, Client, ClientError, Keyspace, Keyspaces, ScanOptions},
     cmd::{
         Failure, InKeyspace, Printer,
         output::{count, no_wildcard},
     },
     net::redis_request,
+    redis::{database_of_keyspace, libraries_in},
     service::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE},
 };
 

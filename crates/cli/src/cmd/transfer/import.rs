@@ -57,7 +57,6 @@ use super::{
     scan_parts::Scanner,
 };
 use crate::{
-    api::redis::{database_of_keyspace, keyspace_of_database},
     client::{Applied, Client, Limits},
     cmd::{
         Failure, InKeyspace, Printer,
@@ -65,11 +64,13 @@ use crate::{
         output::{count, no_wildcard},
         positive_duration,
     },
+    redis::{database_of_keyspace, keyspace_of_database},
     state::{DEFAULT_KEYSPACE_NAME, ValueLimit},
 };
 
 pub use address::SourceAddress;
-pub(crate) use address::{VARIABLE, percent_decoded, without_password};
+pub(crate) use address::VARIABLE;
+pub use address::{percent_decoded, without_password};
 pub(crate) use slot_map::SlotMap;
 
 /// Copy keys from Redis, Valkey or Dragonfly.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::sending::{KeyOutcome, is_due_to_key};
 use crate::{
-    api::redis::merge_libraries,
     client::{Client, ClientError, Condition, SetOptions, Ttl},
+    redis::merge_libraries,
 };
 
 /// Adds the libraries in the value `saved` to those of the key.

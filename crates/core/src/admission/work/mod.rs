@@ -47,7 +47,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::restart::run_with_restarts;
+pub use self::restart::run_with_restarts;
 pub use self::{
     meter::ThreadTime,
     offload::{ITEM_BYTES, is_large, offload, offload_polls},
@@ -439,15 +439,15 @@ impl WorkQuota {
     }
 
     /// Long work that waits for nothing.
-    #[cfg(test)]
-    pub(crate) fn unlimited() -> Self {
+    #[cfg(any(test, feature = "fuzz"))]
+    pub fn unlimited() -> Self {
         let long = Long::new(Duration::from_secs(3600), None);
         Self { long: Some(Box::new(long)), ..Self::default() }
     }
 
     /// How many steps the request has taken.
-    #[cfg(test)]
-    pub(crate) fn steps(&self) -> usize {
+    #[cfg(any(test, feature = "fuzz"))]
+    pub fn steps(&self) -> usize {
         self.steps
     }
 
@@ -649,7 +649,7 @@ fn busy() -> Error {
 }
 
 /// The error of a request that needs more time than it may have.
-pub(crate) fn too_long(limit: Duration) -> Error {
+pub fn too_long(limit: Duration) -> Error {
     Error::Invalid(format!(
         "the request takes longer than {limit:?}, so nothing was applied; ask for less at once"
     ))

@@ -213,7 +213,7 @@ pub(crate) fn object_bytes(value_type: ValueType) -> usize {
 
 /// Checks that the node has memory for a reply of so many elements, and `bytes` besides. A reply is
 /// built after the last checkpoint.
-pub(crate) fn expect_reply_of(value_type: ValueType, elements: usize, bytes: usize) -> Result<()> {
+pub fn expect_reply_of(value_type: ValueType, elements: usize, bytes: usize) -> Result<()> {
     let all = elements.saturating_mul(object_bytes(value_type)).saturating_add(bytes);
     with(Ok(()), |work| work.expect(all))
 }

@@ -11,6 +11,7 @@
 ///
 /// This is a macro because both expressions borrow the caller's state mutably. With async closures,
 /// the compiler cannot prove that the caller's future is `Send`.
+#[macro_export]
 macro_rules! run_with_restarts {
     ($work:ident, $attempt:expr, $wait:expr) => {
         loop {
@@ -26,4 +27,4 @@ macro_rules! run_with_restarts {
         }
     };
 }
-pub(crate) use run_with_restarts;
+pub use run_with_restarts;

@@ -4,7 +4,7 @@ use super::{RedisReply, parse, redis_request};
 use crate::fuzz::{Harness, take, within};
 
 /// The input is the length of the longest bulk string, and the replies.
-pub(crate) const REPLIES: Harness = Harness { corpus, run };
+pub const REPLIES: Harness = Harness { corpus, run };
 
 fn corpus() -> Vec<Vec<u8>> {
     let mut array = vec![9];

@@ -77,10 +77,10 @@ pub struct MembershipView {
     pub members: BTreeMap<u64, MemberProgress>,
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "fuzz"))]
 impl MembershipView {
     /// A view of these members, without any voter.
-    pub(crate) fn of(members: impl IntoIterator<Item = (u64, MemberProgress)>) -> Self {
+    pub fn of(members: impl IntoIterator<Item = (u64, MemberProgress)>) -> Self {
         let members = members.into_iter().collect();
         Self { at: None, term: 1, last_index: 0, configs: Vec::new(), members }
     }

@@ -8,10 +8,10 @@ use crate::{error::Result, service::route};
 
 /// The shard that has the keyspace of a request, as far as this node knows.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Owner(pub(in crate::service) u32);
+pub struct Owner(pub(in crate::service) u32);
 
 /// A request of a protocol that can run on any shard.
-pub(crate) trait Routable: Send {
+pub trait Routable: Send {
     /// The result, which is the same wherever the request has run.
     type Output: Send;
 
@@ -32,9 +32,7 @@ pub(crate) trait Routable: Send {
 
 /// Runs a request on the shard that has its keyspace, and follows a keyspace that moves.
 #[allow(clippy::manual_async_fn, reason = "the future of an `async fn` has the request twice")]
-pub(crate) fn run_anywhere<R: Routable>(
-    mut request: R,
-) -> impl Future<Output = Result<R::Output>> + Send {
+pub fn run_anywhere<R: Routable>(mut request: R) -> impl Future<Output = Result<R::Output>> + Send {
     async move {
         route!(
             request.run_here().await,

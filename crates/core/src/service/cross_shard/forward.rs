@@ -30,16 +30,12 @@ impl Frontend {
     }
 
     /// False for a key of a spread keyspace whose partition this node's replica does not have.
-    pub(crate) fn has_partition_of(&self, keyspace: &KeyspaceName, key: &[u8]) -> bool {
+    pub fn has_partition_of(&self, keyspace: &KeyspaceName, key: &[u8]) -> bool {
         self.partition_map(keyspace).is_none_or(|map| map.own().has(partition(key)))
     }
 
     /// A view of the keys that this node's replica has. `None` if it does not have the keyspace.
-    pub(crate) async fn local_view(
-        &self,
-        keyspace: &KeyspaceName,
-        ctx: Ctx,
-    ) -> Result<Option<View>> {
+    pub async fn local_view(&self, keyspace: &KeyspaceName, ctx: Ctx) -> Result<Option<View>> {
         match self.frozen(keyspace, None, Consistency::LOCAL, ctx).await {
             Err(Error::Rejected(Rejection::Elsewhere { .. })) => Ok(None),
             frozen => frozen.map(|(_, view)| Some(view)),
@@ -55,7 +51,7 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Self::forward`].
-    pub(crate) async fn call_proxy_session(
+    pub async fn call_proxy_session(
         &self,
         Owner(shard): Owner,
         command: RedisCommand,

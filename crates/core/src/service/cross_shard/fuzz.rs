@@ -29,9 +29,9 @@ use crate::{
 
 /// The input is the size of the chunks, and pieces. Each piece but the last is a message without
 /// its length. The last piece is the rest of the stream.
-pub(crate) const CALLS: Harness = Harness { corpus: calls, run: run_calls };
+pub const CALLS: Harness = Harness { corpus: calls, run: run_calls };
 /// The same for the other direction.
-pub(crate) const REPLIES: Harness = Harness { corpus: replies, run: run_replies };
+pub const REPLIES: Harness = Harness { corpus: replies, run: run_replies };
 
 /// The longest reply.
 const MAX_REPLY_BYTES: usize = 256 * 1024 * 1024;

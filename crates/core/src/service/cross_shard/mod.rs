@@ -11,8 +11,8 @@
 
 pub(super) mod anywhere;
 mod forward;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
 mod keyspaces;
 pub(super) mod reads;
 mod slot_rule;

@@ -47,7 +47,7 @@ impl Frontend {
     }
 
     /// Applies the slot rule to an operation.
-    pub(crate) fn check_slots(
+    pub fn check_slots(
         &self,
         keyspace: &KeyspaceName,
         operation: &Operation,

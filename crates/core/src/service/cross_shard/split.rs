@@ -55,7 +55,7 @@ impl Iterator for PendingPartitions {
 }
 
 /// Work of a protocol that takes the partitions of a keyspace piece by piece.
-pub(crate) trait PartitionVisitor: Send {
+pub trait PartitionVisitor: Send {
     /// The result of work that ends early.
     type Break: Send;
 
@@ -76,7 +76,7 @@ impl Frontend {
     }
 
     /// The subset of `partitions` that has the same owner as `partition`, which is one of them.
-    pub(crate) fn piece_with(
+    pub fn piece_with(
         &self,
         keyspace: &KeyspaceName,
         partitions: PartitionSet,
@@ -87,7 +87,7 @@ impl Frontend {
     }
 
     /// Visits each of some partitions once, one piece after the other.
-    pub(crate) async fn visit_partitions<V: PartitionVisitor>(
+    pub async fn visit_partitions<V: PartitionVisitor>(
         &self,
         keyspace: &KeyspaceName,
         partitions: PartitionSet,

@@ -36,7 +36,7 @@ impl Frontend {
 
 /// The position at which the watch of each keyspace must start.
 #[derive(Default)]
-pub(crate) struct WatchStarts {
+pub struct WatchStarts {
     /// The start of each keyspace of the last look. `None` if it is unknown, or was taken.
     by_keyspace: BTreeMap<u32, Option<Position>>,
     /// By shard, the position of its listing at the last look. `None` before the first look.
@@ -46,7 +46,7 @@ pub(crate) struct WatchStarts {
 impl WatchStarts {
     /// Takes over from the common watch of a single shard, which has followed `keyspaces` up to
     /// `position`. At `looked_at`, the shard had no other keyspaces.
-    pub(crate) fn after_common_watch(
+    pub fn after_common_watch(
         frontend: &Frontend,
         looked_at: Position,
         keyspaces: impl Iterator<Item = u32>,
@@ -57,12 +57,13 @@ impl WatchStarts {
         Self { by_keyspace, looked_at: Some([(shard, looked_at)].into()) }
     }
 
-    pub(crate) fn is_before_first_look(&self) -> bool {
+    /// Whether no listing of keyspaces was read yet.
+    pub fn is_before_first_look(&self) -> bool {
         self.looked_at.is_none()
     }
 
     /// Reads the latest listings, and records the starts of the keyspaces that are new in any.
-    pub(crate) fn look(&mut self, frontend: &Frontend) {
+    pub fn look(&mut self, frontend: &Frontend) {
         let Some(router) = frontend.cache.router() else { return };
         let (mut all, mut positions) = (BTreeMap::new(), BTreeMap::new());
         for listing in router.listings() {
@@ -84,12 +85,12 @@ impl WatchStarts {
     }
 
     /// The start of a keyspace's watch, if it is known.
-    pub(crate) fn get(&self, id: u32) -> Option<Position> {
+    pub fn get(&self, id: u32) -> Option<Position> {
         *self.by_keyspace.get(&id)?
     }
 
     /// Returns the start and forgets it, because a second watch from there would repeat changes.
-    pub(crate) fn take(&mut self, id: u32) -> Option<Position> {
+    pub fn take(&mut self, id: u32) -> Option<Position> {
         self.by_keyspace.get_mut(&id)?.take()
     }
 }

@@ -189,7 +189,7 @@ impl RequestBatch {
     }
 
     /// Whether the limits of a group leave room for all of these requests.
-    pub(crate) fn has_room_for<'a>(&self, mut requests: impl Iterator<Item = &'a Request>) -> bool {
+    pub fn has_room_for<'a>(&self, mut requests: impl Iterator<Item = &'a Request>) -> bool {
         let mut size = self.size();
         let mut bytes =
             if let Operations::Writes(writes) = &self.operations { writes.bytes } else { 0 };
@@ -206,7 +206,7 @@ impl RequestBatch {
     }
 
     /// The number of its writes, and of the keys that it reads.
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         match &self.operations {
             Operations::Reads { keys, .. } => *keys,
             Operations::Writes(writes) => writes.size,
@@ -261,7 +261,7 @@ impl RequestBatch {
     }
 
     /// Lets a Take that would return more than `room` bytes take nothing.
-    pub(crate) fn limit_takes(&mut self, room: usize) {
+    pub fn limit_takes(&mut self, room: usize) {
         if let Operations::Writes(writes) = &mut self.operations {
             writes.take_room = room.min(writes.take_room);
         }

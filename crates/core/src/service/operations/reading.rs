@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The most bytes of values that a read of several keys returns.
-pub(crate) const MAX_ATOMIC_READ_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 64 * 1024;
+pub const MAX_ATOMIC_READ_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 64 * 1024;
 
 /// The most memory that the elements in the answer to one read take.
 const MAX_LOOK_BYTES: usize = 128 * 1024 * 1024;
@@ -319,6 +319,6 @@ fn read_elements(
 }
 
 /// The error of a read that exceeds [`MAX_ATOMIC_READ_BYTES`].
-pub(crate) fn read_too_large() -> Error {
+pub fn read_too_large() -> Error {
     Error::Invalid("the values have more than 64 MiB; get them by several commands".into())
 }

@@ -86,7 +86,7 @@ impl Frontend {
     }
 
     /// The same for the node itself, which may watch any number of ranges.
-    pub(crate) async fn internal_watch(&self, watch: Watch, ctx: Ctx) -> Result<RunningWatch> {
+    pub async fn internal_watch(&self, watch: Watch, ctx: Ctx) -> Result<RunningWatch> {
         let begun = Instant::now();
         let (least, most) = (MIN_REPORT_MS, MAX_REPORT_MS);
         let report_ms = if watch.report_ms == 0 { DEFAULT_REPORT_MS } else { watch.report_ms };
@@ -162,7 +162,7 @@ impl Frontend {
     }
 
     /// A watch that has just reported this position.
-    pub(crate) fn resume_watch(
+    pub fn resume_watch(
         &self,
         ranges: Arc<[WatchedRange]>,
         position: Position,

@@ -43,7 +43,7 @@ impl Router {
 
     /// The numbers of the databases that a client can use without creating a keyspace: they are
     /// neither declared in the settings nor adopted.
-    pub(crate) fn implicit_databases(&self) -> Vec<u32> {
+    pub fn implicit_databases(&self) -> Vec<u32> {
         let Some(node) = self.host.node() else { return Vec::new() };
         let machine = node.state().read();
         let names = NAMES.into_iter().filter(|name| !self.declares_database(name));

@@ -24,7 +24,7 @@ use crate::{
 const MAX_HEAD_ATTEMPTS: usize = 3;
 
 /// Which shards and keyspaces a backup covers.
-pub(crate) struct BackupScope {
+pub struct BackupScope {
     /// Whether this node joins the backups of several shards.
     is_of_all: bool,
     /// The shards that are left out.
@@ -34,7 +34,7 @@ pub(crate) struct BackupScope {
 }
 
 /// The bytes of a backup.
-pub(crate) struct BackupStream(Source);
+pub struct BackupStream(Source);
 
 enum Source {
     OneShard(RunningBackup),
@@ -50,7 +50,7 @@ impl From<RunningBackup> for BackupStream {
 
 impl BackupStream {
     /// The next bytes; `None` at the end.
-    pub(crate) async fn next(&mut self, streams: &ShardStreams) -> Result<Option<Bytes>> {
+    pub async fn next(&mut self, streams: &ShardStreams) -> Result<Option<Bytes>> {
         match &mut self.0 {
             Source::OneShard(backup) => backup.next().await,
             Source::AllShards(unfinished) => {
@@ -67,7 +67,7 @@ impl BackupStream {
 impl ShardStreams {
     /// Checks a request, and returns its scope. With `is_for_node`, the caller is a node that joins
     /// the backups itself, so it gets only this shard.
-    pub(crate) fn backup_scope(
+    pub fn backup_scope(
         &self,
         request: &pb::BackupRequest,
         is_for_node: bool,
@@ -100,7 +100,7 @@ impl ShardStreams {
     }
 
     /// The first bytes of a backup, which list its keyspaces.
-    pub(crate) async fn backup_head(&self, scope: &BackupScope, ctx: Ctx) -> Result<Vec<u8>> {
+    pub async fn backup_head(&self, scope: &BackupScope, ctx: Ctx) -> Result<Vec<u8>> {
         let lacking = scope.lacking.as_ref();
         let head = match scope.is_of_all {
             true => head_of_all(self, &scope.without, ctx).await?,
@@ -113,7 +113,7 @@ impl ShardStreams {
     }
 
     /// Begins a backup of the present state.
-    pub(crate) async fn begin_backup(
+    pub async fn begin_backup(
         &self,
         scope: BackupScope,
         permit: Permit,

@@ -30,7 +30,7 @@ use crate::{
 const MOST_BREAKS: usize = 8;
 
 /// The scan of this node's own shard, with entries as the other shards send them.
-pub(crate) trait LocalScan: Sized + Send {
+pub trait LocalScan: Sized + Send {
     /// Scans those of these partitions that this shard serves. A collection whose elements were not
     /// asked for is no error here: its entry has an empty list of them.
     fn open(
@@ -40,6 +40,7 @@ pub(crate) trait LocalScan: Sized + Send {
         ctx: Ctx,
     ) -> impl Future<Output = Result<Self>> + Send;
 
+    /// The scan on this shard.
     fn scan(&self) -> &RunningScan;
 
     /// The next entries, and why they end there.
@@ -47,7 +48,7 @@ pub(crate) trait LocalScan: Sized + Send {
 }
 
 /// A scan in progress.
-pub(crate) struct MergedScan<L> {
+pub struct MergedScan<L> {
     streams: Arc<ShardStreams>,
     ctx: Ctx,
     /// The request for a piece. Its `start_after` is the last key that was returned.
@@ -90,7 +91,7 @@ enum Source<L> {
 impl<L: LocalScan> MergedScan<L> {
     /// Begins a scan. `scan` is what `request` asks for, which has neither `page` nor a token.
     /// `keyspace_of_token` is set if the scan continues after a page.
-    pub(crate) async fn begin(
+    pub async fn begin(
         streams: &Arc<ShardStreams>,
         request: pb::ScanRequest,
         scan: Scan,
@@ -123,7 +124,7 @@ impl<L: LocalScan> MergedScan<L> {
     }
 
     /// The next entries, and why they end there.
-    pub(crate) async fn next(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
+    pub async fn next(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
         let (entries, end) = self.chunk().await?;
         // The caller may have lost its rights since.
         let (keyspace, keys) = (&self.scan.keyspace, self.scan.keys());
@@ -135,12 +136,12 @@ impl<L: LocalScan> MergedScan<L> {
     }
 
     /// The id of the keyspace, and the last key that was returned.
-    pub(crate) fn position(&self) -> (u32, Bytes) {
+    pub fn position(&self) -> (u32, Bytes) {
         (self.keyspace, self.request.start_after.clone())
     }
 
     /// The highest revision of a piece, with its clock.
-    pub(crate) fn latest(&self) -> (u64, UnixMillis) {
+    pub fn latest(&self) -> (u64, UnixMillis) {
         self.latest
     }
 
@@ -328,7 +329,7 @@ fn broken(shard: u32, why: &str) -> Error {
 
 /// The error for a collection in a scan without `elements`. An older client would take its key for
 /// an empty string.
-pub(crate) fn needs_elements(key: &[u8]) -> Error {
+pub fn needs_elements(key: &[u8]) -> Error {
     Error::Unimplemented(format!(
         "the key {:?} has a set, a sorted set, a list or a hash above 1 MiB; ask for `elements`, \
          or only for keys",

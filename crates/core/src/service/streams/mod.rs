@@ -19,9 +19,9 @@ use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Status, metadata::MetadataMap};
 
-pub(crate) use backup::BackupStream;
-pub(crate) use merged_scan::{LocalScan, MergedScan, needs_elements};
-pub(crate) use relay::{RelayAttempt, RelayError};
+pub use backup::BackupStream;
+pub use merged_scan::{LocalScan, MergedScan, needs_elements};
+pub use relay::{RelayAttempt, RelayError};
 
 use self::remote_stream::RemoteStream;
 use super::{ClusterView, Ctx, Frontend, Router};
@@ -33,11 +33,11 @@ use crate::{
 };
 
 /// Marks a forwarded call, and has the number of the shard that it is for.
-pub(crate) const SHARD_HEADER: &str = "larder-for-shard";
+pub const SHARD_HEADER: &str = "larder-for-shard";
 /// The header with the id of the cluster that the caller has admitted as that shard.
 const CLUSTER_HEADER: &str = "larder-for-cluster";
 /// The header that names the partitions which such a call is for.
-pub(crate) const PARTITIONS_HEADER: &str = "larder-partitions";
+pub const PARTITIONS_HEADER: &str = "larder-partitions";
 /// With less free memory than this, streams get narrow HTTP/2 windows. The wide windows of all
 /// scans together take half of this size.
 const WIDE_MARGIN: u64 = 128 << 20;
@@ -45,10 +45,13 @@ const WIDE_MARGIN: u64 = 128 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A gRPC request with a response stream, which this node can forward to another shard.
-pub(crate) trait Forwarded: Message + Clone + 'static {
+pub trait Forwarded: Message + Clone + 'static {
+    /// A message of the response.
     type Answer: Message + Default + Unpin + 'static;
+    /// The path of the gRPC method.
     const PATH: &'static str;
 
+    /// The header of a message.
     fn header(answer: &mut Self::Answer) -> &mut Option<pb::ResponseHeader>;
 
     /// Whether any member may make the stream from its own state.
@@ -95,7 +98,7 @@ fn failure(shard: u32, status: &Status) -> Error {
 }
 
 /// Opens streams on this shard and on the others.
-pub(crate) struct ShardStreams {
+pub struct ShardStreams {
     frontend: Arc<Frontend>,
     cluster: Arc<dyn ClusterView>,
     admission: Arc<Admission>,
@@ -106,7 +109,8 @@ pub(crate) struct ShardStreams {
 }
 
 impl ShardStreams {
-    pub(crate) fn new(
+    /// Streams whose backups may each keep `view_bytes` of replaced data in memory.
+    pub fn new(
         frontend: Arc<Frontend>,
         cluster: Arc<dyn ClusterView>,
         admission: Arc<Admission>,
@@ -116,7 +120,7 @@ impl ShardStreams {
     }
 
     /// The cluster's id; empty before the node belongs to one.
-    pub(crate) fn cluster_id(&self) -> String {
+    pub fn cluster_id(&self) -> String {
         match self.cluster_id.get() {
             Some(id) => id.clone(),
             None => {
@@ -142,7 +146,7 @@ impl ShardStreams {
 
     /// Checks that a forwarded call is for this node's shard and cluster. `meant` is the value of
     /// its [`SHARD_HEADER`].
-    pub(crate) fn check_addressee(&self, meant: &HeaderValue, headers: &HeaderMap) -> Result<()> {
+    pub fn check_addressee(&self, meant: &HeaderValue, headers: &HeaderMap) -> Result<()> {
         let own = self.cluster.shard();
         if *meant != own.to_string() {
             return Err(Error::Unavailable(format!("this node belongs to shard {own}")));

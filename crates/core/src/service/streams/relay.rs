@@ -13,13 +13,14 @@ use crate::{
 };
 
 /// The responses of the owner.
-pub(crate) struct Relay<A> {
+pub struct Relay<A> {
     shard: u32,
     stream: RemoteStream<A>,
 }
 
 /// What came of an attempt to open a [`Relay`].
-pub(crate) enum RelayAttempt<A> {
+pub enum RelayAttempt<A> {
+    /// The owner has accepted the request.
     Opened(Relay<A>),
     /// The owner has refused the request with this status, which is meant for the client.
     Refused(Status),
@@ -28,7 +29,7 @@ pub(crate) enum RelayAttempt<A> {
 }
 
 /// Why a [`Relay`] has failed.
-pub(crate) enum RelayError {
+pub enum RelayError {
     /// The owner has ended the stream with this status, which is meant for the client.
     Ended(Status),
     /// The connection to the owner has failed.
@@ -40,7 +41,7 @@ impl ShardStreams {
     ///
     /// # Errors
     /// If the owner is unavailable, and no time is left for another attempt.
-    pub(crate) async fn relay<Q: Forwarded>(
+    pub async fn relay<Q: Forwarded>(
         &self,
         Owner(shard): Owner,
         request: &Q,
@@ -64,7 +65,7 @@ impl ShardStreams {
 impl<A: Message + Default> Relay<A> {
     /// The next response; `None` at the end. It stays in the stream's window until `admit` returns
     /// a permit for its bytes. After this was cancelled, the relay must be dropped.
-    pub(crate) async fn next<F: Future>(
+    pub async fn next<F: Future>(
         &mut self,
         admit: impl FnOnce(usize) -> F,
     ) -> Result<Option<(A, F::Output)>, RelayError> {

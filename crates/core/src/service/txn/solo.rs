@@ -341,7 +341,7 @@ impl Frontend {
 
     /// The keyspace's id, and a frozen copy whose TTLs count from now. If keys must share a hash
     /// slot, the copy has only `partitions`; with `None`, all that this shard serves.
-    pub(crate) async fn frozen(
+    pub async fn frozen(
         &self,
         keyspace: &KeyspaceName,
         partitions: Option<PartitionSet>,

@@ -11,20 +11,18 @@ use bytes::Bytes;
 use super::{many_keys::SoloPop, poll::PollResult};
 use crate::{
     admission::{WorkQuota, run_with_restarts},
-    api::redis::{
-        commands::table,
-        execution::remote::message::unknown,
-        node::wait_queues::{Ticket, WaitQueues},
-        planning::{
-            command::Run,
-            wait::{After, Aim, Wait},
-        },
-        protocol::reply::Reply,
-        session::client::Client,
-    },
+    commands::table,
     error::Result,
+    execution::remote::message::unknown,
+    node::wait_queues::{Ticket, WaitQueues},
+    planning::{
+        command::Run,
+        wait::{After, Aim, Wait},
+    },
     proto::link::{StreamWait, redis_command::Work as Wanted},
+    protocol::reply::Reply,
     service::{Consistency, Owner, Routable, consistency_of, freshness, run_anywhere},
+    session::client::Client,
     state::common_slot,
 };
 

@@ -11,15 +11,13 @@ use bytes::Bytes;
 use super::taken::{Taken, Writer};
 use crate::{
     admission::{WorkQuota, run_with_restarts},
-    api::redis::{
-        node::{costs::CostClass, wait_queues::Ticket},
-        planning::wait::Wait,
-        protocol::{arguments::number, reply::Reply},
-        session::{caller::ReadModifyWrite, client::Client},
-    },
     error::{Error, Result},
+    node::{costs::CostClass, wait_queues::Ticket},
+    planning::wait::Wait,
     proto::link::{StreamWait, redis_command::Work as Wanted},
+    protocol::{arguments::number, reply::Reply},
     service::{CheckedTxn, Owner, Reach, Routable, outcomes::typed, run_anywhere, wrong_outcome},
+    session::{caller::ReadModifyWrite, client::Client},
     state::{
         Applied, Operation, Outcome, Summary, Take, ValueType, Versioned,
         codec::{decode_applied, encode_applied},

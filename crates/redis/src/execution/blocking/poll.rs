@@ -16,20 +16,18 @@ use super::{
 };
 use crate::{
     admission::{Collection, ITEM_BYTES, WorkQuota, is_large},
-    api::redis::{
-        execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
-        node::{costs::CostClass, wait_queues::Ticket},
-        planning::wait::{After, Aim, StreamRead, Wait},
-        protocol::reply::Reply,
-        session::{caller::ReadModifyWrite, client::Client},
-        values::{group_reads::GroupRead, stream_entries::last},
-    },
     error::{Error, Rejection, Result},
+    execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
+    node::{costs::CostClass, wait_queues::Ticket},
+    planning::wait::{After, Aim, StreamRead, Wait},
+    protocol::reply::Reply,
     service::{
         Consistency, Ctx,
         queries::{GetValues, Values},
     },
+    session::{caller::ReadModifyWrite, client::Client},
     state::{EntryId, Summary, Take, ValueType, Versioned},
+    values::{group_reads::GroupRead, stream_entries::last},
 };
 
 /// The reply to a blocked client, and the elements that were popped for it.

@@ -13,8 +13,8 @@ use tokio::{runtime::Handle, task::JoinHandle, time::sleep};
 
 use super::guards::Guards;
 use crate::{
-    api::redis::node::{Node, messages::tracking::WrittenKey},
     error::{Error, Rejection, Result},
+    node::{Node, messages::tracking::WrittenKey},
     service::{Ctx, KeyspaceName, Write, outcomes::typed},
     state::{
         ANY_ELEMENT_ROOM, CollectionResult, Edit, End, Operation, Outcome, ScoreRule, Take,

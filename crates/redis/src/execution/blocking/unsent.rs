@@ -8,14 +8,12 @@ use tokio::runtime::Handle;
 
 use super::taken::{Taken, Writer};
 use crate::{
-    api::redis::{
-        commands::table,
-        planning::{command::Run, plan::Plan, wait::Aim},
-        protocol::{arguments::number, reply::Reply, request::copied},
-        session::client::Client,
-        values::scores,
-    },
+    commands::table,
+    planning::{command::Run, plan::Plan, wait::Aim},
+    protocol::{arguments::number, reply::Reply, request::copied},
+    session::client::Client,
     state::{CollectionResult, Operation, Score, TxnOperation, ValueType},
+    values::scores,
 };
 
 /// A pop with its reply.

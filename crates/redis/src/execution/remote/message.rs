@@ -4,19 +4,17 @@
 
 use bytes::Bytes;
 
-pub(crate) use crate::api::redis::session::remote_replies::{RemoteReplies, encode_reply};
+pub(crate) use crate::session::remote_replies::{RemoteReplies, encode_reply};
 use crate::{
-    api::redis::{
-        node::script_cache::Script,
-        protocol::{
-            reply::{Reply, Version},
-            words::{pack_words, unpack_words},
-        },
-        scripting::stored_libraries::LibraryVersion,
-        session::remote_replies::{REPLY, unpack},
-    },
     error::Error,
+    node::script_cache::Script,
+    protocol::{
+        reply::{Reply, Version},
+        words::{pack_words, unpack_words},
+    },
+    scripting::stored_libraries::LibraryVersion,
     service::{EXPENSIVE, KeyspaceName},
+    session::remote_replies::{REPLY, unpack},
     state::{
         Command, Compare, Fields, Operation, Test, Txn, bytes_of_fields,
         codec::{decode_command, encode_command},
@@ -332,10 +330,7 @@ mod tests {
         let replies = RemoteReplies {
             replies: vec![":1\r\n".into(), "$-1\r\n".into()],
             messages: vec![message("a", "1"), message("a", "2")],
-            logged: crate::api::redis::session::remote_replies::LoggedMessages::of(
-                7,
-                &[message("b", "3")],
-            ),
+            logged: crate::session::remote_replies::LoggedMessages::of(7, &[message("b", "3")]),
             written: vec!["key".into()],
             script_calls: vec![" \"get\"".into()],
             expensive: vec![1],

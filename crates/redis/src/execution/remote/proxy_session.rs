@@ -13,22 +13,20 @@ use super::{
 };
 use crate::{
     admission::{Connection, ITEM_BYTES, WorkQuota, is_large, offload, run_with_restarts},
-    api::redis::{
-        commands::{databases::CrossDatabaseStep, table},
-        node::{Node, costs::CostClass, script_cache::Script},
-        protocol::{
-            databases::keyspace_of,
-            reply::{Reply, Version},
-        },
-        session::{
-            caller::ReadModifyWrite,
-            client::{Client, ReadIndex},
-            logged::{RemoteCaller, flatten_messages},
-        },
-    },
+    commands::{databases::CrossDatabaseStep, table},
     error::{Error, Rejection, Result},
+    node::{Node, costs::CostClass, script_cache::Script},
     proto::link::{RedisAnswer, RedisCommand, redis_command::Work as Wanted},
+    protocol::{
+        databases::keyspace_of,
+        reply::{Reply, Version},
+    },
     service::{Ctx, Reach, consistency_of},
+    session::{
+        caller::ReadModifyWrite,
+        client::{Client, ReadIndex},
+        logged::{RemoteCaller, flatten_messages},
+    },
     shortcuts::Shortcut,
     state::{PartitionSet, WriteNumber},
 };

@@ -12,16 +12,14 @@ use bytes::Bytes;
 
 use super::message::{RemoteCommand, RemoteStep};
 use crate::{
-    api::redis::{
-        commands::{scripts, table},
-        execution::script_calls::by_sha1,
-        node::script_cache::Scripts,
-        planning::{command::Source, plan::Plan},
-        protocol::reply::Reply,
-        values::operations::Operations,
-    },
+    commands::{scripts, table},
+    execution::script_calls::by_sha1,
+    node::script_cache::Scripts,
+    planning::{command::Source, plan::Plan},
+    protocol::reply::Reply,
     state::{PartitionMap, partition_of_slot},
     threshold,
+    values::operations::Operations,
 };
 
 threshold! {

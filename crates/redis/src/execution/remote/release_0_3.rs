@@ -5,14 +5,9 @@
 
 use super::message::{RemoteCommand, RemoteStep, decode_watched, encode_reply, encode_watched};
 use crate::{
-    api::redis::{
-        node::script_cache::Script,
-        protocol::reply::{Reply, Version},
-    },
-    proto::{
-        link as pb,
-        link::{redis_command::Work as Wanted, redis_step},
-    },
+    node::script_cache::Script,
+    proto::link::{self as pb, redis_command::Work as Wanted, redis_step},
+    protocol::reply::{Reply, Version},
 };
 
 /// Whether a leader of release 0.3 would read a command correctly. It ignores watched keys.

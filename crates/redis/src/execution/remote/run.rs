@@ -18,28 +18,26 @@ use super::message::{
 };
 use crate::{
     admission::WorkQuota,
-    api::redis::{
-        commands::table,
-        execution::{
-            exec::{PreparedCommand, as_txn},
-            script_calls::cached_script,
-        },
-        node::{Node, costs::CHEAP},
-        planning::{command::Run, plan::Plan},
-        protocol::{databases::database_of_keyspace, reply::Reply},
-        scripting::stored_libraries::{self, LibraryVersion},
-        session::{
-            caller::{Caller, ReadModifyWrite, ScriptCalls},
-            remote_replies::LoggedMessages,
-        },
-    },
+    commands::table,
     context::WriteDeadline,
     error::{Error, Result},
+    execution::{
+        exec::{PreparedCommand, as_txn},
+        script_calls::cached_script,
+    },
+    node::{Node, costs::CHEAP},
     observe::{Parents, RedisRoute},
+    planning::{command::Run, plan::Plan},
     planted::{self, Bug},
+    protocol::{databases::database_of_keyspace, reply::Reply},
+    scripting::stored_libraries::{self, LibraryVersion},
     service::{
         self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn,
         Published, QueuedTxn, RoleId, Share, TxnResult,
+    },
+    session::{
+        caller::{Caller, ReadModifyWrite, ScriptCalls},
+        remote_replies::LoggedMessages,
     },
     shortcuts::Shortcut,
     state::{DEFAULT_KEYSPACE_NAME, Extent, Messages, OptimisticTxn, WriteNumber},

@@ -35,22 +35,20 @@ use super::{
 };
 use crate::{
     admission::WorkQuota,
-    api::redis::{
-        commands::table,
-        execution::{
-            script_calls::{cached_script, source},
-            slots::{is_survey, reach_of},
-        },
-        node::costs::CostClass,
-        planning::command::Run,
-        protocol::reply::Reply,
-        scripting::stored_libraries::LibraryVersion,
-        session::{caller::ReadModifyWrite, client::Client},
-    },
+    commands::table,
     error::{Error, Result},
+    execution::{
+        script_calls::{cached_script, source},
+        slots::{is_survey, reach_of},
+    },
+    node::costs::CostClass,
     observe::RedisRoute,
+    planning::command::Run,
     proto::link::redis_command::Work as Wanted,
+    protocol::reply::Reply,
+    scripting::stored_libraries::LibraryVersion,
     service::{Owner, Reach, Routable, TxnResult, only, run_anywhere},
+    session::{caller::ReadModifyWrite, client::Client},
     shortcuts::Shortcut,
     threshold,
 };

@@ -16,16 +16,14 @@ use super::{
 };
 use crate::{
     admission::WorkQuota,
-    api::redis::{
-        commands::keys::{MAX_KEYS_BYTES, TOO_MANY_KEYS, partitions_of},
-        node::{costs::CostClass, topology::Port},
-        planning::plan::Plan,
-        protocol::{arguments::number, reply::Reply},
-        session::{caller::ReadModifyWrite, client::Client, forward::words_in},
-    },
+    commands::keys::{MAX_KEYS_BYTES, TOO_MANY_KEYS, partitions_of},
     error::Result,
+    node::{costs::CostClass, topology::Port},
+    planning::plan::Plan,
     proto::link::redis_command::Work as Wanted,
+    protocol::{arguments::number, reply::Reply},
     service::{Owner, PartitionVisitor, Reach, Routable, run_anywhere, wrong_answer},
+    session::{caller::ReadModifyWrite, client::Client, forward::words_in},
     state::{PartitionSet, ScanCursor},
 };
 

@@ -4,7 +4,7 @@
 use std::{mem::take, sync::Arc};
 
 use super::tracking::{Tracking, TrackingOptions};
-use crate::api::redis::node::clients::TrackingProfile;
+use crate::node::clients::TrackingProfile;
 
 /// What a prefix takes besides its bytes.
 const PREFIX_BYTES: usize = 192;

@@ -32,11 +32,13 @@ use super::{
 };
 use crate::{
     admission::{ITEM_BYTES, SoftLimit, event_loop::LongMutex, offload},
-    api::redis::{node::pacing, protocol::reply::Reply, values::pattern::Pattern},
     error::Error,
     memory,
+    node::pacing,
+    protocol::reply::Reply,
     service::{Access, Published, RoleId},
     state::{DEFAULT_KEYSPACE_NAME, Extent, MAX_KEY_BYTES, Right},
+    values::pattern::Pattern,
 };
 
 /// The longest name. A channel for the changes of a key contains the key.

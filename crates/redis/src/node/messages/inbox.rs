@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     admission::{Connection, SoftLimit},
-    api::redis::protocol::reply::Reply,
+    protocol::reply::Reply,
     service::{Published, RoleId},
     state::MAX_VALUE_BYTES,
 };

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::{
     admission::SoftLimit,
-    api::redis::protocol::reply::{Reply, Version},
+    protocol::reply::{Reply, Version},
 };
 
 /// The most bytes that wait for one client.

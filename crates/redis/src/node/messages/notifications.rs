@@ -37,12 +37,10 @@ use super::{
     tracking::{Tracking, keyspace_name},
 };
 use crate::{
-    api::redis::{
-        node::wait_queues::WaitQueues,
-        protocol::{arguments::number, databases::keyspace_of},
-    },
     error::{Error, Rejection, Result},
+    node::wait_queues::WaitQueues,
     planted::{self, Bug},
+    protocol::{arguments::number, databases::keyspace_of},
     service::{
         ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange, WatchStarts,
     },

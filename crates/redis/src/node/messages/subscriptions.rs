@@ -31,9 +31,10 @@ use tokio::{
 use super::channels::{Kind, matching_bytes, suits_patterns};
 use crate::{
     admission::{event_loop::LongMutex, offload},
-    api::redis::{protocol::arguments::number, values::pattern::Pattern},
     error::{Error, NodeRef, Result},
+    protocol::arguments::number,
     service::ClusterView,
+    values::pattern::Pattern,
 };
 
 /// The first word of a message with subscriptions.

@@ -31,7 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     admission::SoftLimit,
-    api::redis::node::clients::ClientHandle,
+    node::clients::ClientHandle,
     service::Access,
     state::{Cause, DEFAULT_KEYSPACE_NAME, Extent, KeyChange, PartitionSet, Right, partition},
 };
@@ -446,9 +446,7 @@ impl TrackingOptions {
 mod tests {
     use super::*;
     use crate::{
-        admission::Connection,
-        api::redis::{node::clients::Clients, protocol::reply::Version},
-        service::RoleId,
+        admission::Connection, node::clients::Clients, protocol::reply::Version, service::RoleId,
     };
 
     const MAX: usize = 64 * 1024;
@@ -460,7 +458,7 @@ mod tests {
     ) -> Arc<ClientHandle> {
         let connection = Connection::alone();
         let peer = clients.add(&connection, connection.address());
-        peer.set_profile(crate::api::redis::node::clients::Profile {
+        peer.set_profile(crate::node::clients::Profile {
             role: RoleId::NODE,
             ..Default::default()
         });

@@ -3,14 +3,14 @@
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Value};
 
 use super::{json, layouts, msgpack};
-use crate::fuzz::{Harness, join, pieces, within};
+use larder_core::fuzz::{Harness, join, pieces, within};
 
 /// The input is a JSON text.
-pub(crate) const CJSON: Harness = Harness { corpus: json_texts, run: run_json };
+pub const CJSON: Harness = Harness { corpus: json_texts, run: run_json };
 /// The input is a value in MessagePack.
-pub(crate) const CMSGPACK: Harness = Harness { corpus: packed_values, run: run_msgpack };
+pub const CMSGPACK: Harness = Harness { corpus: packed_values, run: run_msgpack };
 /// The input has two pieces: a format, and the data.
-pub(crate) const STRUCT: Harness = Harness { corpus: structs, run: run_struct };
+pub const STRUCT: Harness = Harness { corpus: structs, run: run_struct };
 
 /// The memory limit of a script.
 const SCRIPT_BYTES: usize = 16 * 1024 * 1024;

@@ -4,7 +4,7 @@ use std::{fmt::Display, time::Duration};
 
 use mlua::{Error, Lua};
 
-use crate::{admission::quota, api::redis::protocol::reply::Reply};
+use crate::{admission::quota, protocol::reply::Reply};
 
 /// The processor time that a script may take. Others go on meanwhile.
 pub(super) const MAX_TIME: Duration = Duration::from_secs(2);

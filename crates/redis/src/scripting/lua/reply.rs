@@ -10,10 +10,8 @@ use super::{
 };
 use crate::{
     admission::quota::STEP_BYTES,
-    api::redis::{
-        protocol::reply::{Reply, Version, in_arrays},
-        values::scores,
-    },
+    protocol::reply::{Reply, Version, in_arrays},
+    values::scores,
 };
 
 /// The deepest table in the reply of a script.

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     admission::{ThreadTime, quota},
-    api::redis::protocol::reply::Version,
+    protocol::reply::Version,
     state::MAX_VALUE_BYTES,
 };
 

@@ -241,6 +241,6 @@ mod tests {
     #[test]
     fn a_text_gets_no_more_memory_than_it_declares() {
         let longer = [&[0, b'a'][..], &[0xe0, 0xff, 0].repeat(40)].concat();
-        assert_eq!(crate::fuzz::within(10_000, || decompress(&longer, 10_000)), None);
+        assert_eq!(larder_core::fuzz::within(10_000, || decompress(&longer, 10_000)), None);
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    cmd::{Failure, environment::IMPORT_PASSWORD, output::complain},
+    cmd::{Failure, output::complain, variables::IMPORT_PASSWORD},
     credentials::to_foreign,
     net::{Connector, DialTls, HostPort},
 };
@@ -166,7 +166,7 @@ fn parse(text: &str, default_password: Option<String>) -> Result<Address, String
 }
 
 /// Replaces `%40` and the like. Anything else stays as it is.
-pub(crate) fn percent_decoded(text: &str) -> String {
+pub fn percent_decoded(text: &str) -> String {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
@@ -189,7 +189,7 @@ fn has_password(text: &str) -> bool {
 }
 
 /// The text without what stands between `://` and the last `@` of each line.
-pub(crate) fn without_password(text: &str) -> String {
+pub fn without_password(text: &str) -> String {
     let hidden = |line: &str| {
         let shown = line.split_once("://").and_then(|(scheme, rest)| {
             rest.rsplit_once('@').map(|(_, server)| format!("{scheme}://***@{server}"))

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    admission::memory_budget::MemoryBudget,
     client::Limits,
-    cluster::memory_budget::MemoryBudget,
     cmd::transfer::capacity::{Capacity, Share},
     state::{DEFAULT_KEYSPACE_NAME, LimitsInfo, ValueSize},
 };
