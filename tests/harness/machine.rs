@@ -163,12 +163,10 @@ fn find_files(dir: &Path, found: &mut HashMap<u64, PathBuf>) {
     }
 }
 
-/// In a simulation, the library passes its calls on to that of the simulator.
+/// The library passes its calls on to that of the simulator, or to `stretch.c`.
 fn preload() -> String {
-    match (env::var("SIM_MACHINE"), env::var("LD_PRELOAD")) {
-        (Ok(machine), Ok(simulator)) => format!("{machine}:{simulator}"),
-        _ => LIBRARY.display().to_string(),
-    }
+    let machine = env::var("SIM_MACHINE").unwrap_or_else(|_| LIBRARY.display().to_string());
+    format!("{machine}:{}", env::var("LD_PRELOAD").unwrap_or_default())
 }
 
 /// The compiled library. Test processes that compile it at the same time do not disturb each other.

@@ -16,6 +16,7 @@ import slow_paths
 
 KERNEL = Path("tests/sim/kernel")
 MACHINE = Path("tests/harness/machine.c")
+PRELOAD = Path("tests/harness/preload.h")
 RANDOM_TEST = "a_random_run"
 SUMMARY = re.compile(r"^simulated ([\d.]+) s, \d+ steps, trace (\w+)$", re.MULTILINE)
 
@@ -76,7 +77,7 @@ class Simulator:
         # A target of the root package makes cargo build the nodes. The benchmark is the smallest.
         target = "system" if is_scripted else "sim"
         self.tests = cargo(target, "test", "--no-run", "--test", target, "--bench", "compare")
-        inputs = [*sorted(KERNEL.iterdir()), MACHINE, Path(__file__)]
+        inputs = [*sorted(KERNEL.iterdir()), MACHINE, PRELOAD, Path(__file__)]
         checksum = zlib.crc32(b"".join(map(Path.read_bytes, inputs)))
         home = self.tests.parents[5] / f"tmp/sim-{checksum:08x}"
         home.mkdir(parents=True, exist_ok=True)

@@ -38,25 +38,10 @@ int64_t deadline_of(const struct timespec *time, clockid_t clock, bool is_absolu
     return deadline_in(time->tv_sec * SECOND + time->tv_nsec - (is_absolute ? time_on(clock) : 0));
 }
 
-/* rustix calls the vDSO without the C library. So this process's copy of it jumps to read_clock. */
-static void redirect_vdso(void) {
-    void *entry = dlsym(dlopen("linux-vdso.so.1", RTLD_NOW | RTLD_NOLOAD), "__vdso_clock_gettime");
-    struct __attribute__((packed)) {
-        uint8_t move_to_rax[2];
-        void *target;
-        uint8_t jump_to_rax[2];
-    } code = {{0x48, 0xb8}, read_clock, {0xff, 0xe0}};
-    int memory = open("/proc/self/mem", O_WRONLY);
-    if (REAL(pwrite)(memory, &code, sizeof code, (off_t)entry) != sizeof code) {
-        fail("cannot redirect the clock of the vDSO through /proc/self/mem");
-    }
-    REAL(close)(memory);
-}
-
 void start_clock(void) {
     const char *drift = getenv("SIM_DRIFT_PPM");
     if (drift) rate += atol(drift);
-    redirect_vdso();
+    if (!redirect_vdso(read_clock)) fail("cannot redirect the vDSO through /proc/self/mem");
 }
 
 EXPORT int clock_gettime(clockid_t clock, struct timespec *time) { return read_clock(clock, time); }

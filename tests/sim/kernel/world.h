@@ -6,16 +6,14 @@
  * deadline.
  */
 #pragma once
-#define _GNU_SOURCE
-#include <dlfcn.h>
+#include "../../harness/preload.h"
+
 #include <errno.h>
-#include <fcntl.h>
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdarg.h>
 #include <stdbool.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -23,17 +21,9 @@
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
-#include <time.h>
-#include <unistd.h>
 
 /* Replaces a function of the C library. */
 #define EXPORT __attribute__((visibility("default")))
-/* The function that was replaced. */
-#define REAL(name) \
-    ({ \
-        static __typeof__(name) *real; \
-        real ? real : (real = dlsym(RTLD_NEXT, #name)); \
-    })
 
 /* All times are nanoseconds. */
 #define MICROSECOND 1000L
