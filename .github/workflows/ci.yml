@@ -1,4 +1,4 @@
-# Runs .ci/run, and the Kubernetes steps without node faults on kind.
+# Runs the gate (.ci/run), and the Kubernetes steps without node faults on kind.
 name: CI
 
 on:

@@ -1,4 +1,5 @@
-# Runs the simulation with new seeds. Each failure prints the command that replays it.
+# Runs the long run, and the simulation with new seeds. Each failure of the simulation prints the
+# command that replays it.
 name: Nightly
 
 on:
@@ -14,6 +15,33 @@ env:
   RUST_VERSION: "1.100"
 
 jobs:
+  long:
+    runs-on: ubuntu-24.04
+    # .ci/run stops itself earlier, and then prints its summary.
+    timeout-minutes: 200
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade tests build earlier releases from their commits.
+          fetch-depth: 0
+          persist-credentials: false
+
+      # The tests install actionlint, grpcurl and other tools from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+
+      - uses: ./.github/languages
+
+      - name: Install Rust
+        run: |
+          rustup toolchain install "$RUST_VERSION" --profile minimal --no-self-update \
+            --component clippy
+          rustup default "$RUST_VERSION"
+
+      - name: Run the tests
+        run: sudo --preserve-env env "HOME=$HOME" "PATH=$PATH" .ci/run --long --may-skip k8s
+
   simulation:
     runs-on: ubuntu-24.04
     timeout-minutes: 240

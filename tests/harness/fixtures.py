@@ -105,8 +105,8 @@ def restored_environment() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def is_long(pytestconfig: pytest.Config) -> bool:
-    return pytestconfig.option.long
+def is_exhaustive(pytestconfig: pytest.Config) -> bool:
+    return pytestconfig.option.exhaustive
 
 
 @pytest.fixture(scope="module")

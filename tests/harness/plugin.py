@@ -32,7 +32,7 @@ STRAY_FAILURE = re.compile(r"TEST VIOLATION:|(^|[^_a-z])panicked|^Exception in t
 #: A test prints such a line if it leaves out one of its checks.
 PARTIAL_SKIP = re.compile(r"^SKIPPED: (.*)", re.M)
 MARKERS = [
-    "long: runs only with --long",
+    "exhaustive: runs only with --exhaustive",
     "benchmark: only prints figures, and runs only with `-m benchmark`",
     "lane(group, name, command=None): runs in the process of this lane; see harness/plugin.py",
     "ordered: needs the earlier tests of its file that have this marker",
@@ -40,7 +40,7 @@ MARKERS = [
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--long", action="store_true", help="run the long tests and the long forms")
+    parser.addoption("--exhaustive", action="store_true", help="also the exhaustive tests")
     parser.addoption("--results", type=Path, help="write the results to this file, for tests/run")
     parser.addoption("--lane-directory", type=Path, help="internal: run the tests of one lane")
 
@@ -60,7 +60,7 @@ def pytest_collection_modifyitems(
 ) -> Generator[None]:
     collected = list(items)
     yield
-    unwanted = ["long"] * (not config.option.long)
+    unwanted = ["exhaustive"] * (not config.option.exhaustive)
     unwanted += ["benchmark"] * (config.option.markexpr != "benchmark")
     chosen = [item for item in items if not any(map(item.get_closest_marker, unwanted))]
     config.hook.pytest_deselected(items=[item for item in items if item not in chosen])

@@ -139,6 +139,6 @@ def test_all_kinds_of_skips_are_reported(run: Run) -> None:
 
 
 def test_a_long_test_needs_its_flag_and_an_empty_run_fails(run: Run) -> None:
-    source = "@pytest.mark.long\ndef test_it(): pass"
+    source = "@pytest.mark.exhaustive\ndef test_it(): pass"
     assert run(source) == Outcome(pytest.ExitCode.NO_TESTS_COLLECTED, 0, "0 0 0", [])
-    assert run(source, "--long") == Outcome(0, 0, "1 0 0", [])
+    assert run(source, "--exhaustive") == Outcome(0, 0, "1 0 0", [])

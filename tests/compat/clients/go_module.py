@@ -2,7 +2,7 @@
 
 Installs the module from a git URL and from a clone with the commands of docs/go.md, and compares
 the output of that page's examples. Compiles tests/quick/surface/go against it. Then runs the
-module's own tests, with the race detector. --long also measures the cost of a Get.
+module's own tests, with the race detector. --exhaustive also measures the cost of a Get.
 """
 
 import os
@@ -113,7 +113,7 @@ def start_with_tls(node: Nodes) -> dict[str, str]:
     return {"TEST_TLS_ENDPOINT": node.endpoint(0), "TEST_TLS_KEYS_DIR": str(keys)}
 
 
-def check_module(env: dict[str, str], is_long: bool) -> None:
+def check_module(env: dict[str, str], is_exhaustive: bool) -> None:
     module = ROOT / "clients/go"
     recipes = (module / "recipes_test.go").read_text()
     for arguments in re.findall(r"^//\tlarder (.*)", recipes, re.MULTILINE):
@@ -124,11 +124,11 @@ def check_module(env: dict[str, str], is_long: bool) -> None:
         skip_check("Go's race detector: cgo is not available")
     # Most tests wait, so more of them run at once than there are CPUs.
     print(run(f"go test -timeout 8m -count 1 -v -short -parallel 8 {race} .", module, env), end="")
-    if is_long:
+    if is_exhaustive:
         print(run("go test -count 1 -v -run TestGetCosts .", module, env), end="")
 
 
-def check(nodes: Nodes, is_long: bool) -> None:
+def check(nodes: Nodes, is_exhaustive: bool) -> None:
     with new_nodes(nodes.binary) as secure:
         env = start_with_tls(secure)
         nodes.start_all()
@@ -137,4 +137,4 @@ def check(nodes: Nodes, is_long: bool) -> None:
         env["TEST_PEER_ENDPOINT"] = f"{nodes.address}:{nodes.port(0, 1)}"
         env["LARDER_BIN"] = nodes.binary
         check_page(nodes.home, env)
-        check_module(env, is_long)
+        check_module(env, is_exhaustive)

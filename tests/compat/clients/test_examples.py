@@ -32,8 +32,8 @@ MARKS = {
     "python": [PYTHON],
     "go": [GO],
     "rust": [COMPILING],
-    "node": [COMPILING, pytest.mark.long],
-    "java": [COMPILING, pytest.mark.long],
+    "node": [COMPILING, pytest.mark.exhaustive],
+    "java": [COMPILING, pytest.mark.exhaustive],
 }
 PROGRAMS = {"go": ["go"], "node": ["node", "npm"], "java": ["java", "mvn"]}
 
@@ -147,9 +147,9 @@ def test_go_is_formatted_and_its_stubs_are_current() -> None:
 
 
 @GO
-def test_go_module(nodes: Nodes, is_long: bool) -> None:
+def test_go_module(nodes: Nodes, is_exhaustive: bool) -> None:
     tools.needs("go")
-    go_module.check(nodes, is_long)
+    go_module.check(nodes, is_exhaustive)
 
 
 @COMPILING
@@ -162,7 +162,7 @@ def test_a_rust_program_compiles_few_packages(examples: Examples) -> None:
 
 
 @COMPILING
-@pytest.mark.long
+@pytest.mark.exhaustive
 def test_cargo_installs_the_server(home: Path) -> None:
     """The command is that of README.md. It compiles for minutes."""
     os.environ.update(CARGO)

@@ -1,7 +1,7 @@
 """One list of scenarios for the Rust, Python and Go client libraries, against real nodes.
 
---long adds the scenarios in LONG_ONLY. This file has the scenarios of failing nodes, and lists
-those of the other files.
+--exhaustive adds the scenarios in EXHAUSTIVE_ONLY. This file has the scenarios of failing nodes,
+and lists those of the other files.
 
 A driver is a program that translates lines into calls of one library. driver.py defines the lines.
 All drivers run at the same time against the same cluster, each with its own keys. $DRIVERS selects
@@ -379,7 +379,7 @@ SCENARIOS: dict[type[Fixture], list[Callable[[Stage], None]]] = {
     TwoShards: [outages.first_shard_is_killed, outages.second_shard_is_paused],
     SecureShards: [tls_with_role, spread_keyspace, streams.rotated_token],
 }
-LONG_ONLY = [
+EXHAUSTIVE_ONLY = [
     many_threads,
     idle_session,
     no_node_replies,
@@ -435,7 +435,7 @@ def nodes_of(binary: str) -> Iterator[Callable[[type[Fixture]], Fixture]]:
 @pytest.mark.parametrize(
     ("kind", "scenario"),
     [
-        pytest.param(kind, scenario, marks=pytest.mark.long if scenario in LONG_ONLY else ())
+        pytest.param(kind, scenario, marks=[pytest.mark.exhaustive] * (scenario in EXHAUSTIVE_ONLY))
         for kind, scenarios in SCENARIOS.items()
         for scenario in scenarios
     ],

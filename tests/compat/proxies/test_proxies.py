@@ -1,7 +1,7 @@
 """Calls three nodes through real proxies that have the settings of docs/stubs.md.
 
 All cases run side by side, each on a channel of its own. Envoy, and the streams that last more than
-a minute, run only with --long.
+a minute, run only with --exhaustive.
 """
 
 import os
@@ -187,7 +187,7 @@ SHORT: dict[str, Check] = {
 RESUMING: dict[str, Check] = {
     check.__name__: check for check in (guide_resumes, rust_client_resumes)
 }
-LONG: dict[str, Check] = {
+EXHAUSTIVE: dict[str, Check] = {
     "silent_watch": lambda case: watch(case, SILENCE),
     "silent_pipeline": lambda case: pipeline(case, SILENCE),
     "slow_scan": lambda case: scan(case, SCANNED, pause=4, pauses=18),
@@ -197,9 +197,9 @@ LONG: dict[str, Check] = {
 POOLED: dict[str, Check] = {"watches_of_many_clients": lambda case: many_watches(case, 4)}
 
 
-def checks(proxy: str, long: bool) -> dict[str, Check]:
+def checks(proxy: str, exhaustive: bool) -> dict[str, Check]:
     found = SHORT | (RESUMING if proxy in WATCH_TIMEOUT else {})
-    return found | LONG | (POOLED if proxy != "traefik" else {}) if long else found
+    return found | EXHAUSTIVE | (POOLED if proxy != "traefik" else {}) if exhaustive else found
 
 
 def install(proxy: str) -> None:
@@ -214,7 +214,7 @@ def install(proxy: str) -> None:
 def run(proxy: str, name: str, nodes: Nodes, endpoint: str) -> None:
     with connect(endpoint) as cache:
         case = Case(proxy, nodes, endpoint, cache, f"{proxy}/{name}".encode())
-        checks(proxy, long=True)[name](case)
+        checks(proxy, exhaustive=True)[name](case)
 
 
 @pytest.fixture(scope="module")
@@ -227,7 +227,7 @@ def begun(request: pytest.FixtureRequest, binary: str) -> Iterator[tuple[Nodes, 
         nodes = stack.enter_context(new_nodes(binary))
         nodes.start_all()
         with connect(nodes.endpoint(0)) as cache:
-            for key in SCANNED if any(name in LONG for _, name in selected) else FEW:
+            for key in SCANNED if any(name in EXHAUSTIVE for _, name in selected) else FEW:
                 cache.Set(pb.SetRequest(key=key, value=bytes(1_000_000)), timeout=DEADLINE)
         endpoints = {}
         for proxy in {proxy for proxy, _ in selected}:
@@ -249,9 +249,9 @@ def begun(request: pytest.FixtureRequest, binary: str) -> Iterator[tuple[Nodes, 
 
 def parameters() -> Iterator:
     for proxy in FILES:
-        short = checks(proxy, long=False) if proxy != "envoy" else {}
-        for name in checks(proxy, long=True):
-            yield pytest.param(proxy, name, marks=() if name in short else pytest.mark.long)
+        short = checks(proxy, exhaustive=False) if proxy != "envoy" else {}
+        for name in checks(proxy, exhaustive=True):
+            yield pytest.param(proxy, name, marks=() if name in short else pytest.mark.exhaustive)
 
 
 @pytest.mark.parametrize(("proxy", "name"), list(parameters()))

@@ -1,4 +1,4 @@
-"""The sizes of the short and the long form of the tests with Redis clients.
+"""The sizes of the short and the exhaustive form of the tests with Redis clients.
 
 The lane `computing` keeps a CPU busy. The lanes `queues` and `others` mostly wait.
 """
@@ -15,7 +15,7 @@ SHORT = {
     "REDIS_CHANGE_ROUNDS": "1",
     "REDIS_IMPORT_KEYS": "12000",
 }
-LONG = {
+EXHAUSTIVE = {
     "REDIS_IMPORT_KEYS": "1000000",
     "REDIS_THRESHOLD_SEEDS": " ".join(map(str, [0, *random.sample(range(1, 32768), 3)])),
     "REDIS_THRESHOLD_NODES": "3",
@@ -25,7 +25,7 @@ LONG = {
 
 def pytest_configure(config: pytest.Config) -> None:
     """The modules read these environment variables when they are imported. The caller's prevail."""
-    for name, value in (LONG if config.option.long else SHORT).items():
+    for name, value in (EXHAUSTIVE if config.option.exhaustive else SHORT).items():
         os.environ.setdefault(name, value)
 
 

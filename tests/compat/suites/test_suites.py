@@ -4,7 +4,7 @@ The suites have fixed addresses, so each run gets a network of its own. That nee
 
 differences.toml lists each test that passes only on Redis, with the reason. A suite fails if there
 is another such test, or if a listed one passes on Larder. $SUITES_ONLY selects tests by a part of
-their names, for example `SUITES_ONLY=TestEnqueue tests/pytest --long -k asynq`.
+their names, for example `SUITES_ONLY=TestEnqueue tests/pytest --exhaustive -k asynq`.
 """
 
 import json
@@ -17,7 +17,7 @@ import pytest
 from harness import tools
 from harness.timeouts import EXIT_CODE, TimedOut
 
-pytestmark = [pytest.mark.long, pytest.mark.optimized]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.optimized]
 
 HERE = Path(__file__).resolve().parent
 REQUIREMENTS = "tests/compat/suites/requirements.txt"

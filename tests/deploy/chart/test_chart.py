@@ -2,7 +2,7 @@
 
 helm renders a matrix of values and Kubernetes versions. kubernetes-validate, yamllint and rules.py
 check the results, and planted violations show that each of them can fail. Prometheus' promtool runs
-the alerts. Only the long run has checkov, which takes minutes to install.
+the alerts. Only the exhaustive run has checkov, which takes minutes to install.
 """
 
 import base64
@@ -81,12 +81,12 @@ BASES = {
 LOOKUP = 'lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname)'
 WORK = Path()
 LOCK = Lock()
-# Without --long, only these cases get `helm lint`, yamllint, a search for gaps in their notes, and
-# the schemas of every version of Kubernetes; the others get those of the oldest and the newest.
-# Only `full` is rendered for each version. No template may depend on the version: see
+# Without --exhaustive, only these cases get `helm lint`, yamllint, a search for gaps in their
+# notes, and the schemas of every version of Kubernetes; the others get those of the oldest and the
+# newest. Only `full` is rendered for each version. No template may depend on the version: see
 # `two_renders_are_equal`.
 SAMPLE = ("default", "full", "full-daemonset", "init", "limited", "ipv6")
-IS_LONG = False
+IS_EXHAUSTIVE = False
 
 
 class Failed(Exception):
@@ -179,7 +179,7 @@ def matrix():
 
 
 def is_sampled(name: str) -> bool:
-    return IS_LONG or name in SAMPLE
+    return IS_EXHAUSTIVE or name in SAMPLE
 
 
 def value_examples():
@@ -256,7 +256,7 @@ def rendered():
     jobs = [
         (name, version, values)
         for name, values in matrix().items()
-        for version in (KUBERNETES if IS_LONG or name == "full" else KUBERNETES[-1:])
+        for version in (KUBERNETES if IS_EXHAUSTIVE or name == "full" else KUBERNETES[-1:])
     ]
     with ThreadPoolExecutor(max(2, os.cpu_count() or 2)) as pool:
         texts = pool.map(lambda job: template(job[2], "--kube-version", job[1]), jobs)
@@ -456,7 +456,7 @@ def checkov(folder):
 
 
 @test
-@pytest.mark.long
+@pytest.mark.exhaustive
 def checkov_finds_only_what_is_allowed():
     # One call for all renders, because checkov is slow. The names tell them apart.
     texts = {
@@ -1331,7 +1331,7 @@ def values_that_are_new_get_their_defaults():
 
 
 @test
-@pytest.mark.long
+@pytest.mark.exhaustive
 def each_null_means_the_default():
     """As above, but one value at a time, so that no null hides the effect of another."""
     wanted = template({})
@@ -2235,11 +2235,11 @@ def the_helm_commands_of_the_manual_work():
 
 
 @pytest.fixture(scope="module", autouse=True)
-def settings(is_long):
-    global WORK, IS_LONG
+def settings(is_exhaustive):
+    global WORK, IS_EXHAUSTIVE
     tools.optional(tools.prometheus_program, "promtool")
     with directory() as home, pytest.MonkeyPatch.context() as patch:
-        WORK, IS_LONG = home, is_long
+        WORK, IS_EXHAUSTIVE = home, is_exhaustive
         # Do not use the caller's helm settings or repositories.
         for kind in "CACHE", "CONFIG", "DATA":
             patch.setenv(f"HELM_{kind}_HOME", str(home / "helm"))

@@ -10,9 +10,11 @@ import argparse
 import hashlib
 import io
 import json
+import os
 import re
 import shlex
 import struct
+import subprocess
 import sys
 import tarfile
 from pathlib import Path
@@ -22,7 +24,7 @@ ELF_MACHINES = {62: "amd64", 183: "arm64"}
 PT_INTERP = 3
 
 
-def architecture(binary: bytes) -> str:
+def architecture(binary: bytes, is_dynamic: bool = False) -> str:
     """The architecture of a static 64-bit ELF executable, as images name it. Refuses all other
     files.
 
@@ -34,7 +36,7 @@ def architecture(binary: bytes) -> str:
     (offset,) = struct.unpack_from("<Q", binary, 32)
     size, count = struct.unpack_from("<HH", binary, 54)
     kinds = [struct.unpack_from("<I", binary, offset + size * i)[0] for i in range(count)]
-    if not kinds or PT_INTERP in kinds:
+    if not kinds or (PT_INTERP in kinds and not is_dynamic):
         raise ValueError(
             "not static: it needs a dynamic loader; build it with tests/tools/static-binary"
         )
@@ -90,6 +92,24 @@ class Stage:
                 )
             take(rest)
 
+    def add_parents(self, path: str) -> None:
+        for parent in reversed(list(Path(path).parents)[:-1]):
+            self.members.setdefault(str(parent), (member(str(parent), 0o755, directory=True), b""))
+
+    def add_libraries(self, program: Path) -> None:
+        """Adds the loader and the libraries of a program, and the stretched time of this one."""
+        listed = subprocess.check_output(["ldd", program], text=True)
+        for library in map(Path, re.findall(r"(/\S+) \(0x", listed)):
+            is_loader = library.name.startswith("ld-")
+            path = f"lib64/{library.name}" if is_loader else f"lib/{library.name}"
+            self.add_parents(path)
+            self.members[path] = member(path, 0o755), library.read_bytes()
+        self.config["Env"].append("LD_LIBRARY_PATH=/lib")
+        if os.environ.get("TESTS_STRETCH"):
+            self.config["Env"].append(f"LD_PRELOAD={Path(os.environ['LD_PRELOAD']).name}")
+            for name in "TESTS_STRETCH", "TESTS_STRETCH_EPOCH":
+                self.config["Env"].append(f"{name}={os.environ[name]}")
+
     def take_from(self, rest: str) -> None:
         if rest != "scratch":
             raise ValueError(
@@ -124,10 +144,8 @@ class Stage:
         if source.endswith("/notices") and not self.notices:
             return
         owner = next((f.removeprefix("--chown=") for f in flags if f.startswith("--chown=")), "0:0")
-        parents = Path(target.lstrip("/")).parents
-        for parent in reversed(list(parents)[:-1]):
-            self.members.setdefault(str(parent), (member(str(parent), 0o755, directory=True), b""))
         path = target.lstrip("/")
+        self.add_parents(path)
         if source.endswith("/larder"):
             self.members[path] = member(path, 0o755, owner), self.binary
         elif source.endswith("/notices"):
@@ -140,10 +158,14 @@ class Stage:
             )
 
 
-def archive(binary: bytes, name: str, dockerfile: str, notices: bytes = b"") -> bytes:
-    """The docker archive: manifest, configuration and layer."""
-    machine = architecture(binary)
+def archive(
+    binary: bytes, name: str, dockerfile: str, notices: bytes = b"", dynamic: Path | None = None
+) -> bytes:
+    """The docker archive: manifest, configuration and layer. `dynamic` is a dev build's path."""
+    machine = architecture(binary, is_dynamic=bool(dynamic))
     stage = Stage(dockerfile, binary, notices)
+    if dynamic:
+        stage.add_libraries(dynamic)
     layer = tar(list(stage.members.values()))
     config = json.dumps(
         {
@@ -172,12 +194,14 @@ def main() -> int:
     parser.add_argument("--name", required=True)
     parser.add_argument("--out", type=Path, required=True)
     parser.add_argument("--notices", type=Path)
+    parser.add_argument("--dynamic", action="store_true", help="adds the binary's libraries")
     options = parser.parse_args()
     if not re.fullmatch(r"[a-z0-9][a-z0-9._/:-]*:[A-Za-z0-9_][A-Za-z0-9_.-]*", options.name):
         parser.error(f"`{options.name}` is not an image name; write it as NAME:TAG")
     try:
         notices = options.notices.read_bytes() if options.notices else b""
-        data = archive(options.binary.read_bytes(), options.name, DOCKERFILE.read_text(), notices)
+        binary, dynamic = options.binary.read_bytes(), options.binary if options.dynamic else None
+        data = archive(binary, options.name, DOCKERFILE.read_text(), notices, dynamic)
     except (OSError, ValueError) as error:
         print(f"{options.binary}: {error}", file=sys.stderr)
         return 1

@@ -1,7 +1,7 @@
 """Installs the packages on three machines, and runs their service, HAProxy and DNS as the docs say.
 
 A machine is a clean root directory and a network namespace. The tests run in namespaces of their
-own, which end with them. That needs root. With --long, the whole of packages/load runs.
+own, which end with them. That needs root. With --exhaustive, the whole of packages/load runs.
 """
 
 import functools
@@ -433,7 +433,7 @@ def the_load_for_which_releases_are_compiled_runs(cluster: Cluster) -> None:
 
 
 ALONE = [
-    pytest.param(the_same_binary_gives_the_same_packages, marks=pytest.mark.long),
+    pytest.param(the_same_binary_gives_the_same_packages, marks=pytest.mark.exhaustive),
     a_kept_disk_belongs_to_the_new_user,
     no_upgrade_restarts_the_service,
     an_upgrade_keeps_the_settings_and_a_purge_keeps_the_data,
@@ -447,7 +447,7 @@ TOGETHER = [
     haproxy_starts_without_a_node_that_has_no_name,
     haproxy_sends_clients_only_to_ready_nodes,
     one_name_for_all_nodes_finds_one_that_runs,
-    pytest.param(the_load_for_which_releases_are_compiled_runs, marks=pytest.mark.long),
+    pytest.param(the_load_for_which_releases_are_compiled_runs, marks=pytest.mark.exhaustive),
 ]
 
 

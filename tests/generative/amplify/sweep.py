@@ -35,10 +35,10 @@ class Sweep:
     """Runs cases on an installation, which it restarts if a case breaks a node."""
 
     def __init__(
-        self, installation: Installation, report: Report, is_long: bool, has_all_cases: bool
+        self, installation: Installation, report: Report, is_exhaustive: bool, has_all_cases: bool
     ):
         self.installation, self.report, self.has_all_cases = installation, report, has_all_cases
-        self.target_ms = 400 if is_long else 40
+        self.target_ms = 400 if is_exhaustive else 40
         self.confirmed = Counter()
         self.connect()
 

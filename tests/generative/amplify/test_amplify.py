@@ -8,14 +8,14 @@ repeats cases in a spread keyspace.
 `sized_values`, `sized_calls` and `sized_cases` define cases of the same rows on small, medium and
 largest values, and on long collections. `full_sweep` runs them on a full node.
 
-The default run has every row, with a fixed selection of its cases, and --long has all cases. The
-server names the rows, so they are one test. `--cases="WORD..."` selects among them:
+The default run has every row, with a fixed selection of its cases, and --exhaustive has all cases.
+The server names the rows, so they are one test. `--cases="WORD..."` selects among them:
 
     NAME...          only these rows: `sort`, `xinfo`, `xinfo.stream`, `grpc.txn`, `lua.string.rep`,
                      `grpc`, `lua`, `busy-scripts`
     --spread         only the cases in a spread keyspace
     --full           only the cases on a full node, and the rows `expire-time`, `forwarded-replies`
-                     and `old-log`; the last only with --long or by name
+                     and `old-log`; the last only with --exhaustive or by name
     --full --size S  only one size: small, numerous, medium, largest, long or longest
     --verbose        also prints each request with its figures; pytest's -s shows them at once
 
@@ -48,7 +48,7 @@ pytestmark = pytest.mark.optimized
 FOLLOWER_SAMPLE, FOLLOWER_KINDS = 20, ("string", "list")
 
 
-def parse(words: str, is_long: bool) -> argparse.Namespace:
+def parse(words: str, is_exhaustive: bool) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="--cases", exit_on_error=False)
     parser.add_argument("--spread", action="store_true", help="only in a spread keyspace")
     parser.add_argument("--full", action="store_true", help="only on a full node")
@@ -56,7 +56,7 @@ def parse(words: str, is_long: bool) -> argparse.Namespace:
     parser.add_argument("--size", action="append", choices=sizes, help="on a full node, only these")
     parser.add_argument("--verbose", action="store_true", help="print each request")
     parser.add_argument("rows", nargs="*", type=str.lower, help="only these rows")
-    return parser.parse_args(words.split(), argparse.Namespace(long=is_long))
+    return parser.parse_args(words.split(), argparse.Namespace(exhaustive=is_exhaustive))
 
 
 def run(options: argparse.Namespace, binary: str, home: Path, report: Report) -> None:
@@ -64,7 +64,7 @@ def run(options: argparse.Namespace, binary: str, home: Path, report: Report) ->
         return not options.rows or any(f"{row}.".startswith(f"{one}.") for one in options.rows)
 
     # A named row gets all its cases, so that a finding of any run can be repeated.
-    has_all_cases = options.long or bool(options.rows)
+    has_all_cases = options.exhaustive or bool(options.rows)
 
     def on_follower(case: Case, kind: str) -> bool:
         is_sampled = kind in FOLLOWER_KINDS and case.rank % FOLLOWER_SAMPLE == 0
@@ -89,7 +89,7 @@ def run(options: argparse.Namespace, binary: str, home: Path, report: Report) ->
     if options.full:
         return
     with Installation(binary, home / "shards", [1, 1]) as installation:
-        sweep = Sweep(installation, report, options.long, has_all_cases)
+        sweep = Sweep(installation, report, options.exhaustive, has_all_cases)
         plan = Plan(sweep, is_planned)
         report.progress(f"discovered {sum(map(len, plan.cases.values()))} cases")
         # Discovery has changed settings, and left sessions and locks.
@@ -98,14 +98,14 @@ def run(options: argparse.Namespace, binary: str, home: Path, report: Report) ->
         for kind in [] if options.spread else KINDS:
             sweep.run(kind, selected[kind.name])
     with Installation(binary, home / "spread", [1, 1, 1]) as installation:
-        plan.sweep = Sweep(installation, report, options.long, has_all_cases)
+        plan.sweep = Sweep(installation, report, options.exhaustive, has_all_cases)
         spread_cases.run(plan, is_selected)
     if options.spread:
         return
     with Installation(binary, home / "replicas", [3]) as installation:
         if is_selected(busy_scripts.ROW):
             busy_scripts.run(installation, report)
-        plan.sweep = sweep = Sweep(installation, report, options.long, has_all_cases)
+        plan.sweep = sweep = Sweep(installation, report, options.exhaustive, has_all_cases)
         for kind in KINDS:
             cases = [case for case in plan.cases[kind.name] if on_follower(case, kind.name)]
             sweep.run(kind, [case.with_detour() for case in cases])
@@ -117,10 +117,12 @@ def with_large_heap() -> list[str]:
 
 
 @pytest.mark.lane("amplify", command=with_large_heap)
-def test_amplify(pytestconfig: pytest.Config, is_long: bool, binary: str, fast_home: Path) -> None:
+def test_amplify(
+    pytestconfig: pytest.Config, is_exhaustive: bool, binary: str, fast_home: Path
+) -> None:
     if not os.access("/proc/self/clear_refs", os.W_OK):
         pytest.skip("it reads peak memory from Linux's /proc")
-    options = parse(pytestconfig.option.cases, is_long)
+    options = parse(pytestconfig.option.cases, is_exhaustive)
     report = Report(options.verbose)
     try:
         run(options, binary, fast_home, report)

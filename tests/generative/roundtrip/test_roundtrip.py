@@ -5,9 +5,9 @@ Builds random keyspaces, takes them out and back in, and compares all that a cli
 runs the tools while memory is short (`shortages`), against sources in trouble (`sources`), and as
 the chart's Jobs do (`jobs`).
 
-The default run has one seed and a selection of the routes. --long has ten seeds and all routes.
-`--seed N` gives the first seed. With $EARLIER_BIN, that binary writes the backups and dumps of
-ordinary keyspaces.
+The default run has one seed and a selection of the routes. --exhaustive has ten seeds and all
+routes. `--seed N` gives the first seed. With $EARLIER_BIN, that binary writes the backups and dumps
+of ordinary keyspaces.
 """
 
 import os
@@ -97,7 +97,7 @@ def setting_of(seed: int, binary: str) -> Iterator[Callable[[Ends], Setting]]:
 
 
 def case(name: str, value: object, is_short: bool = True):
-    return pytest.param(value, id=name, marks=() if is_short else pytest.mark.long)
+    return pytest.param(value, id=name, marks=() if is_short else pytest.mark.exhaustive)
 
 
 def all_checks(first_seed: int) -> Iterator:

@@ -74,7 +74,7 @@ def select(options: argparse.Namespace, home: Path) -> tuple[list[Case], dict[st
     calls = discover(options.larder, home / "discovery", {c.call.split("/")[0] for c in named})
     cases = named or [
         case
-        for case in plan(calls, options.seed, options.long)
+        for case in plan(calls, options.seed, options.exhaustive)
         if all(fnmatch.filter(case.name.split("/"), word) for word in options.words)
     ]
     is_known = cases and all(case.call in calls for case in cases)

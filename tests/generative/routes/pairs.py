@@ -48,8 +48,8 @@ class Case(NamedTuple):
         return "/".join(self)
 
 
-def dimensions(is_long: bool) -> list[list[str]]:
-    loads = [name for name, load in LOADS.items() if load.is_short or is_long]
+def dimensions(is_exhaustive: bool) -> list[list[str]]:
+    loads = [name for name, load in LOADS.items() if load.is_short or is_exhaustive]
     return [loads, list(FORMS), list(PLACES), list(STATES), list(ROUTES_OFF)]
 
 
@@ -91,8 +91,8 @@ def covering(values: list[list[str]], rng: random.Random) -> Iterator[tuple[str,
             yield best
 
 
-def plan(calls: dict[str, Call], seed: int, is_long: bool) -> list[Case]:
-    rng, values = random.Random(seed), dimensions(is_long)
+def plan(calls: dict[str, Call], seed: int, is_exhaustive: bool) -> list[Case]:
+    rng, values = random.Random(seed), dimensions(is_exhaustive)
     taken: dict[str, dict[str, list[str]]] = {load: {} for load in values[LOAD]}
     typical: dict[str, list[str]] = {load: [] for load in values[LOAD]}
     for load, (name, call) in itertools.product(values[LOAD], calls.items()):
@@ -119,14 +119,14 @@ def plan(calls: dict[str, Call], seed: int, is_long: bool) -> list[Case]:
         call = taken["small-1"]["incr"][0]
         cases.append(Case(call, "small-1", form, place, "room", "all-routes"))
     for call in calls:
-        for form in FORMS if is_long and calls[call].is_main else [""]:
+        for form in FORMS if is_exhaustive and calls[call].is_main else [""]:
             cases.append(anywhere(call, rng.choice(["small-1", "small-8"]), form))
-    for load, rows in taken.items() if is_long else []:
+    for load, rows in taken.items() if is_exhaustive else []:
         chosen = [rng.choice(names) for names in rows.values()]
         if LOADS[load].count > 4000:
             chosen = rng.sample(chosen, min(len(chosen), 400_000 // LOADS[load].count))
         cases += [anywhere(call, load) for call in chosen]
-    for call, state in itertools.product(calls, STATES[1:] if is_long else []):
+    for call, state in itertools.product(calls, STATES[1:] if is_exhaustive else []):
         if calls[call].writes:
             cases.append(anywhere(call, "small-1", state=state))
     missing = all_pairs(values).difference(*(pairs_of(case[1:]) for case in cases))

@@ -1,7 +1,7 @@
 """Compares each Redis command with Redis, in many forms, sizes, places and states.
 
-The default run has all pairs of form, load, place, state and routes switched off. --long has more
-loads, and each command in each form and load. `--seed N` gives another selection of cases.
+The default run has all pairs of form, load, place, state and routes switched off. --exhaustive has
+more loads, and each command in each form and load. `--seed N` gives another selection of cases.
 
 `--cases="WORD..."` selects the cases with all these words in their name, such as `zrem`,
 `multi-evalsha`, `spread` or `bytes-*`. It also takes the names of cases that the findings print.
@@ -25,7 +25,9 @@ Comparison = tuple[list[Failure], Counter[str]]
 @pytest.fixture(scope="module")
 def comparison(pytestconfig: pytest.Config, binary: str) -> Comparison:
     given = pytestconfig.option
-    options = Namespace(larder=binary, redis=tools.newer_redis(), long=given.long, seed=given.seed)
+    options = Namespace(
+        larder=binary, redis=tools.newer_redis(), exhaustive=given.exhaustive, seed=given.seed
+    )
     options.words, options.verbose = given.cases.split(), given.verbose > 1
     return compare(options)
 

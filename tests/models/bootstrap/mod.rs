@@ -42,7 +42,7 @@ fn one_wipe_and_one_crash() {
 }
 
 #[test]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 fn one_wipe_and_one_crash_with_replacement() {
     explore(
         "1 wipe, 1 crash, swap",

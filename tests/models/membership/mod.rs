@@ -211,7 +211,7 @@ fn one_becomes_three() {
 }
 
 #[test]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 fn three_become_five() {
     let wanted = &[FIVE];
     let scenario =

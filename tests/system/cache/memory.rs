@@ -122,7 +122,7 @@ async fn four_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn ten_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
     the_cap_holds(4, 2).await;
 }

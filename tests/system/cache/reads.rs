@@ -143,7 +143,7 @@ async fn a_paused_leader_answers_no_stale_read_when_it_resumes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn twenty_paused_leaders_answer_no_stale_read() {
     pause_leaders(20).await;
 }

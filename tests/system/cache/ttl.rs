@@ -69,7 +69,7 @@ async fn keys_expire_in_time_while_leaders_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn a_hundred_thousand_keys_expire_in_time_while_leaders_are_killed() {
     expire_in_time(100_000).await;
 }

@@ -98,7 +98,7 @@ async fn a_watch_misses_nothing_while_leaders_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn a_watch_misses_nothing_through_fifty_leaders() {
     watch_through(50).await;
 }

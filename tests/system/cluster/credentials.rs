@@ -254,7 +254,7 @@ async fn a_running_cluster_gets_keys_without_a_failed_request() {
 /// The nodes get a new authority, certificate and tokens at different times. In the end they refuse
 /// the old ones.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes 11 minutes, so only the long run has it"]
+#[ignore = "takes 11 minutes, so only the exhaustive run has it"]
 async fn all_keys_are_replaced_without_a_failed_request() {
     let home = tempfile::tempdir().unwrap();
     let (old, new) = (init_keys(home.path(), "old"), init_keys(home.path(), "new"));

@@ -45,7 +45,7 @@ async fn overwrites_stay_below_the_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn two_million_overwrites_of_ten_thousand_keys_stay_below_the_bound() {
     overwrite(Data::SMALL, 2_000_000).await;
 }

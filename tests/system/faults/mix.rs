@@ -198,7 +198,7 @@ async fn a_cluster_in_three_zones_stays_linearizable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn a_cluster_in_three_zones_stays_linearizable_whichever_node_fails() {
     in_three_zones(&of_leader_and_follower(&[Fault::Isolated, Fault::Paused, Fault::Killed])).await;
 }
@@ -222,7 +222,7 @@ async fn a_cluster_with_read_leases_stays_linearizable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn a_cluster_with_read_leases_stays_linearizable_whichever_node_fails() {
     let faults = [Fault::Isolated, Fault::Paused, Fault::Killed, Fault::Wiped];
     with_read_leases(&of_leader_and_follower(&faults)).await;

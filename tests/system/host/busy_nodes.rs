@@ -57,7 +57,7 @@ impl Load {
         Self::ManyPatterns,
     ];
 
-    /// Whether CI has this load. The long run has all.
+    /// Whether the long run has this load. The exhaustive run has all.
     pub fn is_sampled(self) -> bool {
         matches!(self, Self::BusyConnections | Self::LargeValues | Self::LongScripts)
     }

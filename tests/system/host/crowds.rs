@@ -78,7 +78,8 @@ impl Crowd {
         format!("crowds::{kind:?}_{manner:?}_{count}_on_{setup}").to_lowercase()
     }
 
-    /// Whether CI runs it. The sample has each manner, both protocols, TLS and a spread keyspace.
+    /// Whether the long run has it. Its sample has each manner, both protocols, TLS and a spread
+    /// keyspace.
     pub fn is_sampled(self) -> bool {
         use {Kind::*, Manner::*};
         matches!(

@@ -93,7 +93,7 @@ async fn a_third_of_all_partitions_at_the_first_start_lead_to_one_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn any_partition_at_the_first_start_leads_to_one_cluster() {
     partitions_lead_to_one_cluster(1).await;
 }

@@ -138,7 +138,7 @@ async fn keyspaces_move_under_random_faults_while_followers_hold_read_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes 5 minutes, so only the long run has it"]
+#[ignore = "takes 5 minutes, so only the exhaustive run has it"]
 async fn keyspaces_move_back_and_forth_under_random_faults_for_minutes() {
     run(Duration::from_secs(300), &[]).await;
 }

@@ -158,7 +158,7 @@ async fn a_large_set_and_a_long_list_move_while_they_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes long; the long run has it"]
+#[ignore = "it takes long; the exhaustive run has it"]
 async fn a_huge_set_and_a_huge_list_move_while_they_change() {
     move_while_they_change(if released() { 300_000 } else { 100_000 }).await;
 }

@@ -101,7 +101,7 @@ async fn keyspaces_are_spread_and_gathered_under_random_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes 5 minutes, so only the long run has it"]
+#[ignore = "takes 5 minutes, so only the exhaustive run has it"]
 async fn keyspaces_are_spread_and_gathered_under_random_faults_for_minutes() {
     run(Duration::from_secs(300)).await;
 }

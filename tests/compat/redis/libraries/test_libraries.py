@@ -31,7 +31,7 @@ RESTARTED = """
     django django-redis flask-session rq taskiq walrus coredis
     redis-py redis-om streaq redis-om-js socket-io
 """.split()
-#: All others run only with --long.
+#: All others run only with --exhaustive.
 SHORT = """
     connect-redis rate-limiter-flexible ioredis-cluster redis-insight
     redis-py-cluster-partition ioredis-restart
@@ -43,7 +43,7 @@ UNDISTURBED = "redis-om redis-om-js redis-insight redisson socket-io streaq".spl
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=() if name in SHORT else pytest.mark.long)
+        pytest.param(name, marks=() if name in SHORT else pytest.mark.exhaustive)
         for name in LIBRARIES + [f"{library}-restart" for library in RESTARTED]
     ],
 )
@@ -55,6 +55,6 @@ def test_library(name: str, binary: str) -> None:
             print(drive.run(name, command, nodes, output, name in UNDISTURBED))
 
 
-@pytest.mark.long
+@pytest.mark.exhaustive
 def test_redis_exporter(nodes: Nodes) -> None:
     exporter.check(*command_of("redis_exporter"), nodes)

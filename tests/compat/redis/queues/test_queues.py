@@ -217,7 +217,7 @@ def finish(
         ("celery", "leader"),
         ("sidekiq", "leader"),
         ("sidekiq", "shards"),
-        *(pytest.param(name, "restart", marks=pytest.mark.long) for name in QUEUES),
+        *(pytest.param(name, "restart", marks=pytest.mark.exhaustive) for name in QUEUES),
         *(pytest.param(name, "own", marks=pytest.mark.benchmark) for name in QUEUES),
     ],
 )

@@ -14,7 +14,7 @@ from harness.nodes import Nodes
 from harness.resp import Connection
 from harness.service import leader
 
-pytestmark = [pytest.mark.lane("redis", "queues"), pytest.mark.long]
+pytestmark = [pytest.mark.lane("redis", "queues"), pytest.mark.exhaustive]
 
 WAITING = 10_000
 JOB = "x" * 1000

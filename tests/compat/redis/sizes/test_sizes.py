@@ -159,7 +159,7 @@ def behind_one_address(nodes: Nodes) -> None:
         balanced.sidekiq_schedule(address)
 
 
-@pytest.mark.parametrize("name", ["sizes", pytest.param("drain", marks=pytest.mark.long)])
+@pytest.mark.parametrize("name", ["sizes", pytest.param("drain", marks=pytest.mark.exhaustive)])
 def test_sizes(name: str, nodes: Nodes) -> None:
     drain, (memory, drained) = in_node("bullmq-drain"), FORMS[name]
     nodes.extra = {ordinal: {"MEMORY_LIMIT": f"{memory}Mi"} for ordinal in range(3)}
