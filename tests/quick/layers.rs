@@ -1021,8 +1021,8 @@ const TRANSLATE_SHARDS: &[(&str, &str)] = &[
     ("crates/redis/src/commands/pubsub.rs", "shard"),
 ];
 
-/// Where another file of a protocol routes, or names a shard. The sharded channels of Redis are only
-/// a word of the protocol, and `Relocated::Elsewhere` is an outcome.
+/// Where another file of a protocol routes, or names a shard. The sharded channels of Redis are
+/// only a word of the protocol, and `Relocated::Elsewhere` is an outcome.
 fn uses_of_shards(source: &Source) -> Vec<String> {
     let is_at = |file: &str| source.path == Path::new(file);
     if SEE_SHARDS.iter().any(|file| is_at(file)) {

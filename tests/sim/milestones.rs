@@ -1,4 +1,5 @@
-//! The milestones that nodes report (`crates/core/src/raft/milestones.rs`), and the judge of their votes.
+//! The milestones that nodes report (`crates/core/src/raft/milestones.rs`), and the judge of their
+//! votes.
 
 use std::{
     collections::BTreeMap,

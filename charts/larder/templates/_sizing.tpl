@@ -1,6 +1,6 @@
 {{/* Compares the other sizes with the memory limit, by the rules of docs/sizing.md. */}}
 
-{{/* The usable memory for a memory limit, both in bytes, as in crates/core/src/admission/memory_budget.rs. */}}
+{{/* The usable memory for a memory limit, both in bytes, as in admission/memory_budget.rs. */}}
 {{- define "larder.usableMemory" -}}
 {{- $mi := 1048576 -}}
 {{- $buffer := div . 64 | max (mul 8 $mi) | min (mul 64 $mi) -}}

@@ -1438,7 +1438,7 @@ def the_binary_reads_what_the_chart_sets():
     """Every variable and command in the chart exists in the binary, which would ignore a misspelt
     variable.
     """
-    folders = [REPOSITORY / "src" / name for name in ("cmd", "config")]
+    folders = [REPOSITORY / name for name in ("src/cmd", "src/config", "crates/cli/src/cmd")]
     source = "".join(path.read_text() for folder in folders for path in folder.rglob("*.rs"))
     known = set(re.findall(r'"(LARDER_[A-Z_]+)"', source))
     # The settings of a node are fields, and their variables have the same names.

@@ -1,9 +1,9 @@
 //! The traits that every operation implements, one for each family: [`OnKeys`], [`Group`] and
 //! [`Alone`].
 //!
-//! The table in [`crate::command::operation`] lists all operations with their families. Each submodule
-//! implements some of them: their checks, sizes, permissions, encoding and effect. Few methods have
-//! a default, so a new operation cannot forget the others.
+//! The table in [`crate::command::operation`] lists all operations with their families. Each
+//! submodule implements some of them: their checks, sizes, permissions, encoding and effect. Few
+//! methods have a default, so a new operation cannot forget the others.
 
 mod batch;
 mod cluster;

@@ -1,5 +1,6 @@
 //! The operations that carry a command that is too large for one log entry. Each Piece appends
-//! bytes to the state's [`assembly`](crate::apply::assembly), and Assemble then applies the whole command.
+//! bytes to the state's [`assembly`](crate::apply::assembly), and Assemble then applies the whole
+//! command.
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{

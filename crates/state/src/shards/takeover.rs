@@ -3,8 +3,8 @@
 //!
 //! The recovered cluster keeps the date of its recovery until all other shards have admitted it.
 //! The other shards keep the time at which each cluster last began to serve them. Only
-//! `crates/core/src/service/routing/takeover.rs` compares the two; no step of the state machine depends on
-//! them.
+//! `crates/core/src/service/routing/takeover.rs` compares the two; no step of the state machine
+//! depends on them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
