@@ -155,7 +155,8 @@ long syscall(long call, ...) {
     va_start(more, call);
     for (int i = 0; i < 6; i++) a[i] = va_arg(more, long);
     va_end(more);
-    if (call == SYS_clock_gettime) return clock_gettime(a[0], (Time *)a[1]);
+    /* A plain call of clock_gettime would return to machine.c. */
+    if (call == SYS_clock_gettime) return REAL(clock_gettime)(a[0], (Time *)a[1]);
     int command = call == SYS_futex ? a[1] & FUTEX_CMD_MASK : -1;
     const Time *time = (const Time *)a[3];
     if (time && (command == FUTEX_WAIT || command == FUTEX_WAIT_BITSET)) {
