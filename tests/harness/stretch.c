@@ -114,6 +114,10 @@ int poll(struct pollfd *files, nfds_t count, int ms) {
     return REAL(poll)(files, count, real_ms(ms));
 }
 
+int ppoll(struct pollfd *files, nfds_t count, const Time *time, const sigset_t *mask) {
+    return REAL(ppoll)(files, count, time ? DURATION(time) : nullptr, mask);
+}
+
 int select(int count, fd_set *reads, fd_set *writes, fd_set *errors, struct timeval *time) {
     auto real = time ? (struct timeval[]){real_timeval(*time)} : nullptr;
     return REAL(select)(count, reads, writes, errors, real);

@@ -61,6 +61,15 @@ def test_a_wait_is_stretched(wait: str, stretched: dict[str, str]) -> None:
     assert all(0.049 <= seconds <= (real + 0.01) / FACTOR for seconds in clocks), (real, clocks)
 
 
+def test_the_clock_of_a_machine_is_stretched(stretched: dict[str, str], home: Path) -> None:
+    """machine.c is preloaded first, and passes its calls on."""
+    library, settings = home / "machine.so", home / "settings"
+    tools.output("cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, "tests/harness/machine.c")
+    settings.write_bytes(bytes(32))
+    both = {"LD_PRELOAD": f"{library}:{stretched['LD_PRELOAD']}", "MACHINE": str(settings)}
+    test_a_wait_is_stretched("usleep", stretched | both)
+
+
 def test_the_ttl_of_a_node_is_stretched(binary: str, stretched: dict[str, str]) -> None:
     """A node reads the clock of its TTLs from the vDSO, without the C library."""
 
