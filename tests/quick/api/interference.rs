@@ -322,6 +322,7 @@ async fn unreadable(node: &Node) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "it is slow; the long run has it"]
 async fn a_role_learns_nothing_outside_its_rights() {
     let seed = rand::random();
     let found = different(Some(ROLES), seed).await;
@@ -329,6 +330,7 @@ async fn a_role_learns_nothing_outside_its_rights() {
 }
 
 #[tokio::test]
+#[ignore = "it is slow; the long run has it"]
 async fn the_comparison_finds_what_an_administrator_sees() {
     assert!(!different(None, 1).await.is_empty());
 }

@@ -153,6 +153,7 @@ async fn minimum_values_are_limits_too() {
 
 /// The replicated state counts keyspaces and sessions.
 #[tokio::test]
+#[ignore = "it is slow; the long run has it"]
 async fn keyspaces_are_bounded() {
     let server = Node::start().await;
     let most = fixed(&server).await["keyspaces"];
@@ -173,6 +174,7 @@ async fn keyspaces_are_bounded() {
 
 /// The node refuses them by their prefix, while the rest is on its way.
 #[tokio::test]
+#[ignore = "it is slow; the long run has it"]
 async fn thousands_of_refused_requests_leave_their_connection_open() {
     let server = Node::smallest().await;
     let too_long = set("k".into(), bytes(fixed(&server).await["request_bytes"]));

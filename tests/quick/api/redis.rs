@@ -457,6 +457,7 @@ async fn a_new_database_has_notifications_from_its_first_change_on() {
 }
 
 #[tokio::test]
+#[ignore = "it is slow; the long run has it"]
 async fn as_many_databases_as_can_exist_have_notifications() {
     let server = Node::start().await;
     for name in (1..MAX_KEYSPACES).map(|number| number.to_string()) {

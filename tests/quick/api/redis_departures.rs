@@ -101,6 +101,7 @@ async fn pop_and_close(
 }
 
 #[tokio::test]
+#[ignore = "it is slow; the long run has it"]
 async fn a_pop_goes_back_if_its_client_has_given_up() {
     const READ: &str = "LRANGE list 0 -1\r\nZRANGE sorted 0 -1 WITHSCORES";
     let pops = [

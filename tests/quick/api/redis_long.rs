@@ -135,6 +135,7 @@ async fn race(server: &Ports, client: &mut Client) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "it is slow; the long run has it"]
 async fn a_transaction_that_takes_too_long_says_so() {
     let server = Node::start().await;
     let mut client = Client::new(&server).await;
@@ -226,6 +227,7 @@ async fn a_request_that_needs_too_much_memory_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "it is slow; the long run has it"]
 async fn a_client_whose_request_has_arrived_keeps_its_connection() {
     let server = small_server().await;
     let mut waiting = Client::new(&server).await;

@@ -227,6 +227,7 @@ async fn each_change_of_libraries_is_audited() {
 }
 
 #[tokio::test]
+#[ignore = "it is slow; the long run has it"]
 async fn no_role_pushes_out_the_scripts_of_a_smaller_one_through_any_number_of_nodes() {
     let first = server_at(FEATURE_LEVEL).await;
     let mut cart = login(&first, "cart").await;

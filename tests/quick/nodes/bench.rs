@@ -165,6 +165,7 @@ async fn with_an_ended_node(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it is slow; the long run has it"]
 async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
     let (cluster, report) = with_a_failover(WorkloadKind::Counter, Node::kill).await;
     let get = format!("get {}", report.conditions.workload.key(0));
@@ -173,16 +174,19 @@ async fn no_increment_in_a_session_is_lost_or_repeated_when_the_leader_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it is slow; the long run has it"]
 async fn clients_in_a_session_keep_waiting_for_a_lock_when_the_leader_dies() {
     with_a_failover(WorkloadKind::Lock, Node::kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it is slow; the long run has it"]
 async fn writes_in_a_session_leave_a_leader_that_hangs() {
     with_a_failover(WorkloadKind::Counter, |leader| signal("STOP", leader.pid())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it is slow; the long run has it"]
 async fn spread_reads_and_writes_leave_a_follower_that_dies_or_hangs() {
     with_an_ended_node(WorkloadKind::Mixed, true, Node::kill).await;
     with_an_ended_node(WorkloadKind::Counter, true, |node| signal("STOP", node.pid())).await;

@@ -9,6 +9,7 @@ use crate::harness::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it is slow; the long run has it"]
 async fn the_members_of_busy_shards_are_equal() {
     let mut all = Installation::start(&[3, 1]).await;
     let load = Load::start(&all.shards[0], Workload { clients: 2, ..Workload::default() });

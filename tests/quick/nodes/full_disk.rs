@@ -157,6 +157,7 @@ async fn writes_resume_after_half_of_the_keys_are_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it is slow; the long run has it"]
 async fn a_follower_that_missed_the_flush_takes_the_snapshot_after_it() {
     let mut cluster = Cluster::start(&Options::with("--disk-limit", "72Mi")).await;
     store(&cluster, 72).await;

@@ -19,6 +19,7 @@ async fn on_keys(redis: &mut Redis, name: &str, keys: Range<usize>, after: &[&st
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it is slow; the long run has it"]
 async fn keys_that_were_read_survive_an_import() {
     const KEYS: usize = 24_000;
     let hot = KEYS / 6..KEYS / 2;
