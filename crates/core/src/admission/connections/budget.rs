@@ -86,7 +86,7 @@ impl PortGroup {
     }
 
     /// Ports whose clients may borrow so many bytes, for tests.
-    #[cfg(any(test, feature = "fuzz"))]
+    #[cfg(test)]
     pub(crate) fn lending(bytes: usize) -> Self {
         let group = Self::default();
         group.0.budget.resize(bytes as u64);
