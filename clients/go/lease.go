@@ -5,8 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	pb "larder.example/larder/larderpb"
 )
 
@@ -159,13 +157,6 @@ func (l *fillLease) end(ctx context.Context) {
 	c, request := l.client, l.request()
 	request.Action = &pb.KeepFillRequest_End{End: true}
 	err := l.send(ctx, c.deadline(ctx), request)
-	var failure *Error
-	if errors.As(err, &failure) && failure.Code == codes.Unimplemented {
-		// On a cluster without KeepFill, a delete ends the lease, whichever client has it.
-		if err = nil; time.Since(l.begun) < l.duration {
-			_, err = c.Txn(ctx, Txn{If: []Compare{Absent(l.key)}, Then: []Op{Delete(l.key)}})
-		}
-	}
 	if err != nil && !errors.Is(err, ErrNotHeld) {
 		c.warn(ctx, "cannot end the fill lease, so it lasts until it expires", l.key, err)
 	}

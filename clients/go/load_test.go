@@ -128,19 +128,6 @@ func TestAPanicFailsTheCallersThatShareItsLoad(t *testing.T) {
 	equal(t, []any{stats.Loads < count, stats.LoadErrors}, []any{true, stats.Loads})
 }
 
-func TestAFailedLoadEndsItsLeaseWithoutKeepFill(t *testing.T) {
-	t.Parallel()
-	front := newFront(t, func(_ context.Context, method string) error {
-		if method == "KeepFill" {
-			return nodeError(codes.Unimplemented, "UNIMPLEMENTED")
-		}
-		return nil
-	}, nil)
-	client := connect(t, larder.Config{Endpoints: front.endpoint})
-	equal(t, errorOf(client.GetOrLoad(t.Context(), t.Name(), longLease, fails)), errDatabase)
-	awaitFreeLease(t, client)
-}
-
 func TestASlowLoaderKeepsItsLease(t *testing.T) {
 	t.Parallel()
 	var renewals atomic.Int64

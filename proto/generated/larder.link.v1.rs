@@ -16,15 +16,15 @@ pub struct Call {
     /// The W3C traceparent of the request, if it is traced.
     #[prost(string, tag = "19")]
     pub traceparent: ::prost::alloc::string::String,
-    /// The Raft id of the node that is meant; absent if any node of the shard may answer. From
-    /// release 0.5 on, another node refuses the call.
+    /// The Raft id of the node that is meant; absent if any node of the shard may answer. Another
+    /// node refuses the call.
     #[prost(uint64, optional, tag = "21")]
     pub node: ::core::option::Option<u64>,
     /// Set for a write that must not be repeated, if the node has named a LogEnd.
     #[prost(message, optional, tag = "22")]
     pub number: ::core::option::Option<WriteNumber>,
     /// Whether the request pops. The timeout then decides only whether its write is sent, and the
-    /// caller waits up to a minute for the outcome. From release 0.7.
+    /// caller waits up to a minute for the outcome.
     #[prost(bool, tag = "24")]
     pub pops: bool,
     #[prost(
@@ -55,7 +55,7 @@ pub mod call {
         /// The answer is a Sessions.
         #[prost(message, tag = "10")]
         Sessions(super::AskSessions),
-        /// Commands of a Redis client that the leader runs. The answer is a Ran.
+        /// The same as run_checked. Only release 0.7 sends it.
         #[prost(bytes, tag = "11")]
         RunOnLeader(::prost::bytes::Bytes),
         /// A command of a Redis client that needs a copy of its keyspace. The answer is a RedisAnswer.
@@ -80,12 +80,11 @@ pub mod call {
         /// has no position if the node does not have them.
         #[prost(message, tag = "18")]
         LastChanges(super::ReadChanges),
-        /// As run_on_leader, for a role whose permissions the leader must check. Release 0.3 would not
-        /// check them, and does not know this call.
+        /// Commands of a Redis client that the leader checks and runs. The answer is a Ran.
         #[prost(bytes, tag = "20")]
         RunChecked(::prost::bytes::Bytes),
         /// What became of a numbered write. The answer is the outcome of a `write`, and a Ran for other
-        /// calls. It is empty if the write never takes effect. From feature level 6.
+        /// calls. It is empty if the write never takes effect.
         #[prost(message, tag = "23")]
         Outcome(super::AskOutcome),
     }
@@ -171,7 +170,7 @@ pub struct Reply {
     pub answer: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "3")]
     pub failure: ::core::option::Option<Failure>,
-    /// From feature level 6.
+    /// Unset until the node runs.
     #[prost(message, optional, tag = "4")]
     pub log_end: ::core::option::Option<LogEnd>,
 }
@@ -198,9 +197,9 @@ pub struct Failure {
     /// The revision that some errors name.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
-    /// Whether the call was meant for another shard or installation. Release 0.4 leaves this unset.
-    #[prost(bool, optional, tag = "5")]
-    pub misdirected: ::core::option::Option<bool>,
+    /// Whether the call was meant for another shard or installation.
+    #[prost(bool, tag = "5")]
+    pub misdirected: bool,
 }
 impl ::prost::Name for Failure {
     const NAME: &'static str = "Failure";
@@ -241,7 +240,7 @@ pub struct Read {
     pub freshness: ::core::option::Option<Freshness>,
     /// The reads, as operations of a transaction. An empty item stands before and after reads that
     /// must see one state. Such a group has one result, a transaction's outcome. Empty items count
-    /// in ValuePart.read. Release 0.4 and earlier ones refuse them.
+    /// in ValuePart.read.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub reads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// The most bytes of values in the answer.
@@ -503,7 +502,7 @@ pub struct Report {
     /// The port of the node's status page; 0 if it has none.
     #[prost(uint32, tag = "13")]
     pub http_port: u32,
-    /// 0 from release 0.3.
+    /// The feature level that the node has applied.
     #[prost(uint32, tag = "14")]
     pub feature_level: u32,
     /// How many shards should have data, by the node's settings.
@@ -519,7 +518,6 @@ pub struct Report {
     #[prost(message, repeated, tag = "18")]
     pub cross_slot: ::prost::alloc::vec::Vec<CrossSlot>,
     /// How many more bytes of data the disks can hold. Only the leader knows those of other voters.
-    /// Unset before release 0.5.
     #[prost(uint64, optional, tag = "19")]
     pub disk_capacity_bytes: ::core::option::Option<u64>,
     /// When clusters of other shards last served the node or its shard. A cluster may come twice.
@@ -534,6 +532,9 @@ pub struct Report {
     /// From shard 0: the keyspaces of the node's setting `keyspaces` that do not exist.
     #[prost(message, repeated, tag = "23")]
     pub missing_keyspaces: ::prost::alloc::vec::Vec<MissingKeyspace>,
+    /// Whether all members are responsive and run the node's release. Only the leader knows.
+    #[prost(bool, tag = "24")]
+    pub is_upgraded: bool,
 }
 impl ::prost::Name for Report {
     const NAME: &'static str = "Report";
@@ -684,7 +685,7 @@ pub struct Keyspace {
     pub cap: u64,
     #[prost(string, tag = "13")]
     pub policy: ::prost::alloc::string::String,
-    /// Whether `waiting` is more than the wait for its turn. Unset before release 0.5.
+    /// Whether `waiting` is more than the wait for its turn.
     #[prost(bool, tag = "14")]
     pub is_stalled: bool,
 }
@@ -797,7 +798,7 @@ impl ::prost::Name for Words {
         "/larder.link.v1.Words".into()
     }
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisCommand {
     #[prost(uint32, tag = "1")]
     pub database: u32,
@@ -822,21 +823,16 @@ pub struct RedisCommand {
     /// As in Read. Only set if the work only reads.
     #[prost(message, optional, tag = "13")]
     pub freshness: ::core::option::Option<Freshness>,
-    #[prost(oneof = "redis_command::Work", tags = "11, 5, 6, 7, 8")]
+    #[prost(oneof = "redis_command::Work", tags = "11, 7, 8")]
     pub work: ::core::option::Option<redis_command::Work>,
 }
 /// Nested message and enum types in `RedisCommand`.
 pub mod redis_command {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Work {
-        /// One command or transaction, in the encoding of `run_on_leader`.
+        /// One command or transaction, in the encoding of `run_checked`.
         #[prost(bytes, tag = "11")]
         Commands(::prost::bytes::Bytes),
-        /// The same from release 0.3, or for it.
-        #[prost(message, tag = "5")]
-        One(super::RedisStep),
-        #[prost(message, tag = "6")]
-        Transaction(super::RedisTransaction),
         #[prost(message, tag = "7")]
         Wait(super::StreamWait),
         /// A step of MOVE or COPY between databases.
@@ -852,73 +848,6 @@ impl ::prost::Name for RedisCommand {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.link.v1.RedisCommand".into()
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RedisStep {
-    #[prost(oneof = "redis_step::Step", tags = "1, 2, 3")]
-    pub step: ::core::option::Option<redis_step::Step>,
-}
-/// Nested message and enum types in `RedisStep`.
-pub mod redis_step {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Step {
-        #[prost(message, tag = "1")]
-        Command(super::Words),
-        #[prost(message, tag = "2")]
-        Script(super::RedisScript),
-        /// The client's node has run the command, and this is its reply.
-        #[prost(bytes, tag = "3")]
-        Reply(::prost::bytes::Bytes),
-    }
-}
-impl ::prost::Name for RedisStep {
-    const NAME: &'static str = "RedisStep";
-    const PACKAGE: &'static str = "larder.link.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "larder.link.v1.RedisStep".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/larder.link.v1.RedisStep".into()
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RedisScript {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub text: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", repeated, tag = "2")]
-    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    pub arguments: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    #[prost(bool, tag = "4")]
-    pub only_reads: bool,
-}
-impl ::prost::Name for RedisScript {
-    const NAME: &'static str = "RedisScript";
-    const PACKAGE: &'static str = "larder.link.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "larder.link.v1.RedisScript".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/larder.link.v1.RedisScript".into()
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RedisTransaction {
-    #[prost(message, repeated, tag = "1")]
-    pub steps: ::prost::alloc::vec::Vec<RedisStep>,
-    /// A command of the state whose compares are the conditions of the transaction.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub conditions: ::prost::bytes::Bytes,
-}
-impl ::prost::Name for RedisTransaction {
-    const NAME: &'static str = "RedisTransaction";
-    const PACKAGE: &'static str = "larder.link.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "larder.link.v1.RedisTransaction".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/larder.link.v1.RedisTransaction".into()
     }
 }
 /// One look of a client that waits for entries of streams.

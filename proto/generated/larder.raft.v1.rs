@@ -245,10 +245,10 @@ pub struct HelloResponse {
     /// How many shards should have data, by this node's settings; 0 if it does not say.
     #[prost(uint32, tag = "12")]
     pub active_shards: u32,
-    /// Whether the node has a leader and does not lag behind it. False before release 0.5.
+    /// Whether the node has a leader and does not lag behind it.
     #[prost(bool, tag = "13")]
     pub caught_up: bool,
-    /// How many more bytes of data the node's disk can hold. Unset before release 0.5.
+    /// How many more bytes of data the node's disk can hold.
     #[prost(uint64, optional, tag = "14")]
     pub disk_capacity_bytes: ::core::option::Option<u64>,
 }
@@ -360,7 +360,7 @@ pub struct AppendRequest {
     #[prost(bool, optional, tag = "12")]
     pub quorum_caught_up: ::core::option::Option<bool>,
     /// For how long no quorum has replied to the leader, in milliseconds; the highest value if none
-    /// has replied in this term. Releases before 0.6 leave it 0.
+    /// has replied in this term.
     #[prost(uint32, tag = "13")]
     pub quorum_silence_ms: u32,
 }
@@ -389,7 +389,7 @@ pub struct AppendResponse {
     /// The answering node's memory limit in bytes, 0: none; only in the first frame.
     #[prost(uint64, tag = "7")]
     pub memory_limit_bytes: u64,
-    /// In answers to heartbeats, from release 0.6: the rolling hash of the applied state.
+    /// In answers to heartbeats: the rolling hash of the applied state.
     #[prost(message, optional, tag = "8")]
     pub state_hash: ::core::option::Option<Fingerprint>,
     /// With state_hash: the last digest that the node has computed since its start (Cluster.Digest).
@@ -897,8 +897,7 @@ pub struct ChangeMemberRequest {
     /// How long the sender waits, in milliseconds.
     #[prost(uint32, tag = "6")]
     pub timeout_ms: u32,
-    /// The memory limit of the node that wants to join; 0 if it has none. Release 0.4 and earlier ones
-    /// do not send it.
+    /// The memory limit of the node that wants to join; 0 if it has none.
     #[prost(uint64, tag = "9")]
     pub newcomer_memory_limit_bytes: u64,
     #[prost(oneof = "change_member_request::Change", tags = "2, 3, 4, 5, 7, 8")]
@@ -920,12 +919,10 @@ pub mod change_member_request {
         /// The Raft id of a member that wants to leave. Answered once it is removed.
         #[prost(uint64, tag = "5")]
         Leave(u64),
-        /// Raise the feature level to that of the members' release. Only for a leader that supports a
-        /// higher level than the cluster has. Answered once the level has risen.
+        /// Raise the feature level to that of the members' release. Answered once the level has risen.
         #[prost(bool, tag = "7")]
         FinishUpgrade(bool),
-        /// The read replica that wants to join. Release 0.3 and earlier ones refuse this request: they
-        /// would let the node vote.
+        /// The read replica that wants to join.
         #[prost(message, tag = "8")]
         JoinAsReplica(super::Identity),
     }
@@ -1602,8 +1599,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("larder.raft.v1.Peer", "ReadIndex"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns this node's term, by which a leader confirms a read. Release 0.3 and earlier ones
-        /// answer Unimplemented.
+        /// Returns this node's term, by which a leader confirms a read.
         pub async fn term(
             &mut self,
             request: impl tonic::IntoRequest<super::TermRequest>,
@@ -1622,8 +1618,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("larder.raft.v1.Peer", "Term"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks the leader for a read lease, or returns one. Release 0.3 and earlier ones answer
-        /// Unimplemented.
+        /// Asks the leader for a read lease, or returns one.
         pub async fn read_lease(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadLeaseRequest>,
@@ -1792,8 +1787,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("larder.raft.v1.Peer", "Figures"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells or asks the node's Redis port about Redis clients. Releases before this one answer
-        /// Unimplemented.
+        /// Tells or asks the node's Redis port about Redis clients.
         pub async fn redis(
             &mut self,
             request: impl tonic::IntoRequest<super::RedisRequest>,
@@ -1814,7 +1808,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("larder.raft.v1.Peer", "Redis"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs changes on the leader, because they read before they write. Only at feature level 3.
+        /// Runs changes on the leader, because they read before they write.
         pub async fn run(
             &mut self,
             request: impl tonic::IntoRequest<super::RunRequest>,
@@ -1833,9 +1827,9 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("larder.raft.v1.Peer", "Run"));
             self.inner.unary(req, path, codec).await
         }
-        /// Carries calls of ReadIndex and Term, each with its own header. They run at the same time, and
-        /// their results come in any order. Release 0.5 and earlier ones answer Unimplemented. If the
-        /// response has the header larder-takes-writes, the stream also carries Forward and Run.
+        /// Carries calls of ReadIndex, Term, Forward and Run, each with its own header. They run at the
+        /// same time, and their results come in any order. Release 0.7 sends Forward and Run here only if
+        /// the response has the header larder-takes-writes.
         pub async fn calls(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Call>,
@@ -1930,14 +1924,12 @@ pub mod peer_server {
             tonic::Response<super::ReadIndexResponse>,
             tonic::Status,
         >;
-        /// Returns this node's term, by which a leader confirms a read. Release 0.3 and earlier ones
-        /// answer Unimplemented.
+        /// Returns this node's term, by which a leader confirms a read.
         async fn term(
             &self,
             request: tonic::Request<super::TermRequest>,
         ) -> std::result::Result<tonic::Response<super::TermResponse>, tonic::Status>;
-        /// Asks the leader for a read lease, or returns one. Release 0.3 and earlier ones answer
-        /// Unimplemented.
+        /// Asks the leader for a read lease, or returns one.
         async fn read_lease(
             &self,
             request: tonic::Request<super::ReadLeaseRequest>,
@@ -1982,13 +1974,12 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::FiguresRequest>,
         ) -> std::result::Result<tonic::Response<super::FiguresResponse>, tonic::Status>;
-        /// Tells or asks the node's Redis port about Redis clients. Releases before this one answer
-        /// Unimplemented.
+        /// Tells or asks the node's Redis port about Redis clients.
         async fn redis(
             &self,
             request: tonic::Request<super::RedisRequest>,
         ) -> std::result::Result<tonic::Response<super::RedisResponse>, tonic::Status>;
-        /// Runs changes on the leader, because they read before they write. Only at feature level 3.
+        /// Runs changes on the leader, because they read before they write.
         async fn run(
             &self,
             request: tonic::Request<super::RunRequest>,
@@ -1999,9 +1990,9 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// Carries calls of ReadIndex and Term, each with its own header. They run at the same time, and
-        /// their results come in any order. Release 0.5 and earlier ones answer Unimplemented. If the
-        /// response has the header larder-takes-writes, the stream also carries Forward and Run.
+        /// Carries calls of ReadIndex, Term, Forward and Run, each with its own header. They run at the
+        /// same time, and their results come in any order. Release 0.7 sends Forward and Run here only if
+        /// the response has the header larder-takes-writes.
         async fn calls(
             &self,
             request: tonic::Request<tonic::Streaming<super::Call>>,

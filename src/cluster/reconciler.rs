@@ -255,7 +255,8 @@ impl Reconciler {
                 .map(|reported| reported.feature_level),
         });
         let members: Vec<_> = members.collect();
-        let next = upgrade::next(self.node.state().read().feature_level(), &members);
+        let present = self.node.state().read().feature_level();
+        let next = upgrade::next(present, &members);
         debug_assert_eq!(leader_term.term, view.term, "an upgrade counts time of an earlier term");
         let is_over = leader_term.upgrade.is_over(&next, self.options.upgrade_hold);
         let is_asked =
@@ -267,7 +268,9 @@ impl Reconciler {
                 raised.inspect_err(|error| tracing::info!(%error, "the feature level did not rise"))
             }
             Next::Raise(_) | Next::Stay => Ok(()),
-            Next::Outdated(_) | Next::Silent(_) => Err(Error::Invalid(next.to_string())),
+            Next::Gated | Next::Outdated(_) | Next::Silent(_) => {
+                Err(Error::Invalid(next.to_string()))
+            }
         };
         asked.into_iter().for_each(|pending| reply(pending, answer.clone()));
     }
@@ -565,8 +568,7 @@ fn resolve(request: &MembershipRequest, input: &PlanInput, node: &Node) -> Resol
                 && node.state().read().feature_level() < MemberKind::REPLICA_LEVEL =>
         {
             refused(
-                "a read replica cannot join while the cluster can roll back to an earlier release; \
-                 once all nodes run this release, run `larder upgrade finish`"
+                "a read replica cannot join below feature level 4; upgrade all members first"
                     .into(),
             )
         }

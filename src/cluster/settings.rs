@@ -13,6 +13,7 @@
 //!   without a limit do not count. While a member has not reported, the budget only falls: that
 //!   member may have the smallest limit. The surcharges of keyspaces (`rounding`) are added to it.
 //! - The limit for values follows the smallest memory limit in the same way.
+//! - Both stay as they are below [`min_serving_level`], so that the earlier release can return.
 //! - A node does not join if its budget would evict keys, or shrink a keyspace that evicts nothing.
 //! - A new cluster has these settings before its activation, so before the first client write.
 //!
@@ -31,8 +32,8 @@ use crate::{
     history::{Kind, size},
     raft::{Node, handshake::MemberCapabilities},
     state::{
-        Command, LARGE_VALUES_LEVEL, LimitsInfo, Machine, Operation, Policy, ValueLimit,
-        codec::encode_command, highest_level, most_given,
+        Command, LimitsInfo, Machine, Operation, Policy, ValueLimit, codec::encode_command,
+        highest_level, min_serving_level, most_given,
     },
 };
 
@@ -83,7 +84,10 @@ pub(super) async fn keep_budget(
         let machine = node.state().read();
         (machine.feature_level(), machine.value_limit())
     };
-    if let Some(limit) = value_limit_to_set(level, present, &members) {
+    if level < min_serving_level() {
+        return Ok(None);
+    }
+    if let Some(limit) = value_limit_to_set(present, &members) {
         propose(node, Operation::SetValueLimit(limit.bytes() as u64)).await?;
         tracing::info!(bytes = limit.bytes(), "set the limit for values");
     }
@@ -93,7 +97,7 @@ pub(super) async fn keep_budget(
     let (usage, budget, operations, next_baseline) = {
         let machine = node.state().read();
         let (usage, next_baseline) = (net_usage(&machine), RoundingBaseline::of(&machine));
-        let Some(budget) = budget_to_set(machine.feature_level(), &usage, &members) else {
+        let Some(budget) = budget_to_set(&usage, &members) else {
             *baseline = next_baseline;
             return Ok(None);
         };
@@ -125,15 +129,15 @@ pub(super) async fn keep_budget(
 /// `Invalid`, with the memory limit that the node needs.
 pub(super) fn check_memory_limit(node: &Node, limit: u64) -> Result<()> {
     let machine = node.state().read();
-    let (level, usage) = (machine.feature_level(), net_usage(&machine));
-    let usable = |limit| MemoryBudget::of(limit).usable(level, &usage) + machine.surcharges();
+    let usage = net_usage(&machine);
+    let usable = |limit| MemoryBudget::of(limit).usable(&usage) + machine.surcharges();
     let keyspaces = machine.keyspaces();
     // If the keyspaces' own caps add up to more than `most_given` of the budget, they shrink.
     let given = keyspaces.iter().fold(0, |sum: u64, keyspace| sum.saturating_add(keyspace.cap));
     let refusing = keyspaces.iter().find(|one| one.policy == Policy::NoEviction && one.cap > 0);
     let shrunk = |limit| {
         // A node as large as the smallest member changes nothing.
-        let is_smaller = lowers(MemoryBudget::of(limit).usable(level, &usage), &usage);
+        let is_smaller = lowers(MemoryBudget::of(limit).usable(&usage), &usage);
         refusing.filter(|_| is_smaller && given > most_given(usable(limit)))
     };
     let fits = |limit| machine.fits_budget(usable(limit)) && shrunk(limit).is_none();
@@ -208,7 +212,6 @@ fn level_to_raise(present: u32, members: &[Option<MemberCapabilities>]) -> Optio
 
 /// The limit for values to set, if different from the present one.
 fn value_limit_to_set(
-    level: u32,
     present: ValueLimit,
     members: &[Option<MemberCapabilities>],
 ) -> Option<ValueLimit> {
@@ -216,19 +219,15 @@ fn value_limit_to_set(
         member.map_or(present, |reported| ValueLimit::of_memory(reported.memory_limit_bytes))
     };
     let smallest = members.iter().map(of_member).min()?;
-    (level >= LARGE_VALUES_LEVEL && smallest != present).then_some(smallest)
+    (smallest != present).then_some(smallest)
 }
 
 /// The budget to set, if different from the present one. 0 means no budget.
-fn budget_to_set(
-    level: u32,
-    usage: &LimitsInfo,
-    members: &[Option<MemberCapabilities>],
-) -> Option<u64> {
+fn budget_to_set(usage: &LimitsInfo, members: &[Option<MemberCapabilities>]) -> Option<u64> {
     let present = usage.budget;
     let limits = members.iter().flatten().map(|capabilities| capabilities.memory_limit_bytes);
     let smallest = limits.filter(|limit| *limit > 0).min();
-    let budget = smallest.map(|limit| MemoryBudget::of(limit).usable(level, usage));
+    let budget = smallest.map(|limit| MemoryBudget::of(limit).usable(usage));
     if members.iter().all(Option::is_some) {
         return Some(budget.unwrap_or(0)).filter(|budget| *budget != present);
     }
@@ -246,7 +245,7 @@ mod tests {
     }
 
     fn budget_to_set(budget: u64, members: &[Option<MemberCapabilities>]) -> Option<u64> {
-        super::budget_to_set(highest_level(), &LimitsInfo { budget, ..Default::default() }, members)
+        super::budget_to_set(&LimitsInfo { budget, ..Default::default() }, members)
     }
 
     fn capabilities(feature_level: u32, memory_limit_bytes: u64) -> Option<MemberCapabilities> {

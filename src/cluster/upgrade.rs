@@ -12,11 +12,14 @@
 //!   leader, and after a member has rolled back.
 //!
 //! # Not here
-//! A new cluster starts at the highest level that its members support (`settings`).
+//! A new cluster starts at the highest level that its members support (`settings`). Below
+//! [`min_serving_level`], the level gate of the service raises the level, without a hold.
 
 use std::{fmt, time::Duration};
 
 use tokio::time::Instant;
+
+use crate::state::min_serving_level;
 
 /// What the leader knows of a member's release.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +35,8 @@ pub struct MemberRelease {
 pub enum Next {
     /// No responsive member supports a higher level.
     Stay,
+    /// It is below the lowest serving level, where it also depends on the other shards.
+    Gated,
     /// It can rise to this level.
     Raise(u32),
     /// It cannot rise before these members run the new release.
@@ -44,6 +49,11 @@ impl fmt::Display for Next {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Stay => write!(f, "the cluster is at the highest feature level of its release"),
+            Self::Gated => write!(
+                f,
+                "the upgrade is not complete: install the new release on all members of all \
+                 shards, then try again"
+            ),
             Self::Raise(level) => write!(f, "the cluster can rise to feature level {level}"),
             Self::Outdated(names) => write!(
                 f,
@@ -63,6 +73,9 @@ impl fmt::Display for Next {
 
 /// Decides whether the feature level can rise above `present`, the cluster's level.
 pub fn next(present: u32, members: &[MemberRelease]) -> Next {
+    if present < min_serving_level() {
+        return Next::Gated;
+    }
     let names = |chosen: &dyn Fn(&MemberRelease) -> bool| -> Vec<String> {
         members.iter().filter(|member| chosen(member)).map(|member| member.name.clone()).collect()
     };
@@ -98,7 +111,7 @@ impl Hold {
             Next::Raise(_) => self.0.get_or_insert_with(Instant::now).elapsed() >= hold,
             // The timer keeps running, because a member that restarts is silent for a moment.
             Next::Silent(_) => false,
-            Next::Stay | Next::Outdated(_) => {
+            Next::Stay | Next::Gated | Next::Outdated(_) => {
                 self.0 = None;
                 false
             }
@@ -122,14 +135,15 @@ mod tests {
     fn the_level_can_rise_once_every_member_answers_with_the_new_release() {
         let next = |present, levels: &[Option<u32>]| next(present, &members(levels));
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(next(1, &[Some(1), Some(1), None]), Next::Stay);
-        assert_eq!(next(2, &[Some(2), Some(2), Some(1)]), Next::Stay, "it never falls");
-        assert_eq!(next(1, &[]), Next::Stay);
-        assert_eq!(next(1, &[Some(2), Some(2), Some(2)]), Next::Raise(2));
-        assert_eq!(next(1, &[Some(3), Some(3)]), Next::Raise(3), "two levels at once");
-        assert_eq!(next(1, &[Some(2), Some(1), None]), Next::Outdated(names(&["1"])));
-        assert_eq!(next(1, &[Some(3), Some(2), Some(3)]), Next::Outdated(names(&["1"])));
-        assert_eq!(next(1, &[Some(2), None, None]), Next::Silent(names(&["1", "2"])));
+        assert_eq!(next(7, &[Some(7), Some(7), None]), Next::Stay);
+        assert_eq!(next(8, &[Some(8), Some(8), Some(7)]), Next::Stay, "it never falls");
+        assert_eq!(next(6, &[Some(8), Some(8)]), Next::Gated, "other shards count too");
+        assert_eq!(next(7, &[]), Next::Stay);
+        assert_eq!(next(7, &[Some(8), Some(8), Some(8)]), Next::Raise(8));
+        assert_eq!(next(7, &[Some(9), Some(9)]), Next::Raise(9), "two levels at once");
+        assert_eq!(next(7, &[Some(8), Some(7), None]), Next::Outdated(names(&["1"])));
+        assert_eq!(next(7, &[Some(9), Some(8), Some(9)]), Next::Outdated(names(&["1"])));
+        assert_eq!(next(7, &[Some(8), None, None]), Next::Silent(names(&["1", "2"])));
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,15 +20,19 @@ const TOLERANCE: Duration = Duration::from_secs(30);
 /// Comes before the time at which a key expires, at the end of a line.
 const EXPIRES: &str = ", expires ";
 
-/// What a whole cluster says whose data were made at `made_ms`. Its wall clocks are `ahead_ms`
-/// ahead of this machine's.
-pub async fn of_cluster(cluster: &Cluster, made_ms: i64, ahead_ms: i64) -> Vec<String> {
-    cluster.converged().await;
-    let node = &cluster.nodes[0];
-    let mut clients = Clients::of(node).await.unwrap();
-    let mut facts = vec![limits(&mut clients).await];
-    let keyspaces = clients.keyspaces.list_keyspaces(timed(pb::ListKeyspacesRequest {})).await;
-    for keyspace in keyspaces.unwrap().into_inner().keyspaces {
+/// What a cluster says about its memory. The usable memory follows the feature level, so a member
+/// must be absent, which keeps the level as it is.
+pub async fn of_memory(node: &Node) -> Result<Vec<String>, String> {
+    let limits = only(node).call(pb::GetLimitsRequest {}).await?;
+    let mut facts = vec![format!(
+        "limits: cap {}, budget {}, effective {}, {} sessions of {} bytes",
+        limits.cap_bytes,
+        limits.budget_bytes,
+        limits.effective_cap_bytes,
+        limits.sessions,
+        limits.session_bytes
+    )];
+    for keyspace in only(node).call(pb::ListKeyspacesRequest {}).await?.keyspaces {
         facts.push(format!(
             "keyspace {}: cap {}, effective {}, {:?}, {} keys of {} bytes, {} evicted, {} expired",
             keyspace.name,
@@ -40,6 +44,17 @@ pub async fn of_cluster(cluster: &Cluster, made_ms: i64, ahead_ms: i64) -> Vec<S
             keyspace.evictions,
             keyspace.expirations,
         ));
+    }
+    Ok(facts)
+}
+
+/// What a whole cluster says whose data were made at `made_ms`. Its wall clocks are `ahead_ms`
+/// ahead of this machine's.
+pub async fn of_cluster(cluster: &Cluster, made_ms: i64, ahead_ms: i64) -> Vec<String> {
+    cluster.converged().await;
+    let node = &cluster.nodes[0];
+    let (mut clients, mut facts) = (Clients::of(node).await.unwrap(), Vec::new());
+    for keyspace in only(node).call(pb::ListKeyspacesRequest {}).await.unwrap().keyspaces {
         let now = || SystemClock::new().wall().0 + ahead_ms;
         facts.extend(entries(&only(node), &keyspace.name, Consistency::Linearizable, now).await);
     }
@@ -52,20 +67,6 @@ pub async fn of_cluster(cluster: &Cluster, made_ms: i64, ahead_ms: i64) -> Vec<S
     facts.extend(changes(&mut clients).await);
     facts.extend(claims_and_sessions(&mut clients).await);
     facts
-}
-
-/// The memory limits, and what sessions take.
-async fn limits(clients: &mut Clients) -> String {
-    let limits = clients.keyspaces.get_limits(timed(pb::GetLimitsRequest {})).await.unwrap();
-    let limits = limits.into_inner();
-    format!(
-        "limits: cap {}, budget {}, effective {}, {} sessions of {} bytes",
-        limits.cap_bytes,
-        limits.budget_bytes,
-        limits.effective_cap_bytes,
-        limits.sessions,
-        limits.session_bytes
-    )
 }
 
 /// The history of all nodes up to this time.

@@ -1,12 +1,9 @@
-//! A cluster of an earlier release and this one: leader transfers with read leases, and large
-//! values.
-
-use std::path::Path;
+//! A cluster of the last release and this one: leader transfers with read leases.
 
 use larder::proto::v1 as pb;
 
 use super::{built, last_release};
-use crate::harness::{Cluster, Load, Node, Options, PATIENCE, Redis, Workload, eventually, only};
+use crate::harness::{Cluster, Load, Node, Options, PATIENCE, Workload, eventually, only};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_between_releases_under_read_leases() {
@@ -38,47 +35,6 @@ async fn leadership_moves_between_releases_under_read_leases() {
         load.finish(&cluster).await;
         cluster.converged().await;
     }
-}
-
-/// Release 0.5 copies the values that later ones share, and an upgrade may skip releases.
-#[tokio::test(flavor = "multi_thread")]
-async fn no_node_proposes_more_copies_of_large_values_than_release_0_5_accepts() {
-    let args = vec!["--memory-limit=512Mi".into()];
-    let mut cluster = Cluster::prepare(&Options { args, ..Options::default() });
-    cluster.nodes[0].program = built(Path::new("a7fde22b"));
-    cluster.start_all();
-    cluster.wait_ready().await;
-    for node in &cluster.nodes[..2] {
-        let mut redis = Redis::connect(&node.socket(3)).await.unwrap();
-        redis.ask(&["SET", "a", &"x".repeat(1_000_000)]).await.unwrap();
-        for command in [
-            "GETEX a EX 1000",
-            "COPY a b",
-            "RENAME b c",
-            "COPY c d DB 1 REPLACE",
-            "BITFIELD c SET u8 0 1 SET u8 8000 2",
-            "MULTI",
-        ] {
-            redis.ask(&Vec::from_iter(command.split(' '))).await.unwrap();
-        }
-        for seconds in 1000..1300 {
-            redis.ask(&["EXPIRE", "a", &seconds.to_string()]).await.unwrap();
-        }
-        // This release hands the transaction on to a copy, which proposes only the last TTL.
-        let (reply, is_released) = (redis.ask(&["EXEC"]).await, node.ordinal == 0);
-        assert_eq!(format!("{reply:?}").contains("would copy"), is_released, "{reply:?}");
-        let ttl: u64 = redis.ask(&["TTL", "a"]).await.unwrap().parse().unwrap();
-        assert_eq!(ttl > 1200, !is_released, "{ttl}");
-        let change = Some(pb::touch_request::Change::ExtendMs(1));
-        let touch = pb::TouchRequest { key: "a".into(), change, ..Default::default() };
-        let operation = Some(pb::batch_operation::Operation::Touch(touch));
-        let then = vec![pb::BatchOperation { operation }; 300];
-        let refused = only(node).call(pb::TxnRequest { then, ..Default::default() }).await;
-        assert!(format!("{refused:?}").contains("would copy"), "{refused:?}");
-        let refused = format!("{:?}", redis.ask(&["SETBIT", "a", "9000000", "1"]).await);
-        assert!(refused.contains("at most 8388608 bits"), "{refused}");
-    }
-    cluster.converged().await;
 }
 
 async fn lead_in_turn(cluster: &Cluster, load: &Load, leaders: &[usize]) {

@@ -7,6 +7,7 @@
 
 mod content;
 mod facts;
+mod level_gate;
 mod mixed;
 mod shards;
 mod upgrade;
@@ -19,9 +20,12 @@ use std::{
     time::Duration,
 };
 
-use larder::time::{Clock, SystemClock};
+use larder::{
+    state::min_serving_level,
+    time::{Clock, SystemClock},
+};
 
-use crate::harness::{self, Cluster, Options, eventually, machine::Machine, said};
+use crate::harness::{self, Cluster, Node, Options, eventually, machine::Machine, said};
 use content::Clients;
 
 /// How long any expected event may take on a busy machine.
@@ -84,16 +88,30 @@ fn opened(release: &Path, made_ms: i64) -> (Cluster, i64) {
     (cluster, ahead_seconds * 1000)
 }
 
+/// Makes a node act as a release that knows feature level 6, and serves below level 7.
+fn run_earlier_level(node: &mut Node) {
+    node.program = env!("CARGO_BIN_EXE_larder").into();
+    node.args.extend(["--plant", "earlier-level"].map(str::to_owned));
+}
+
 /// What the nodes say: first as a cluster, and then each alone.
 async fn told(release: &Path, made_ms: i64) -> Vec<String> {
     let (mut cluster, ahead_ms) = opened(release, made_ms);
+    let mut told = vec![format!("{MADE}{made_ms}"), "[cluster]".to_owned()];
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    let memory = async || facts::of_memory(&cluster.nodes[0]).await;
+    told.extend(eventually("a leader among two nodes", PATIENCE, memory).await);
+    let is_gated = cluster.status(0).await.unwrap().feature_level < min_serving_level();
     cluster.start_all();
     cluster.wait_ready().await;
-    let mut told = vec![format!("{MADE}{made_ms}"), "[cluster]".to_owned()];
     told.extend(facts::of_cluster(&cluster, made_ms, ahead_ms).await);
     drop(cluster);
     let (mut cluster, _) = opened(release, made_ms);
     for node in &mut cluster.nodes {
+        // A node alone cannot raise the level, and would show no keys.
+        if is_gated {
+            run_earlier_level(node);
+        }
         node.start();
         eventually("the state of a node without the others", PATIENCE, async || {
             let status = harness::only(node).status().await?;

@@ -20,7 +20,7 @@ use larder::{
 };
 use tokio::task::JoinSet;
 
-use super::{built, content::Clients, last_release, options, releases};
+use super::{built, content::Clients, last_release, options};
 use crate::{
     harness::Redis,
     harness::{Cluster, Load, Workload, converges, eventually, larder, only, said, timed},
@@ -119,7 +119,7 @@ impl Upgraded {
         }
     }
 
-    /// The contents are equal where they can be compared, and no leader has raised the alarm.
+    /// The contents are equal, and no leader has raised the alarm.
     async fn assert_no_member_differs(&self) {
         let run = |words: [&str; 2]| {
             let endpoints = ["--timeout", "1m", "--endpoints", &self.cluster.nodes[0].endpoint()];
@@ -129,11 +129,7 @@ impl Upgraded {
             text
         };
         let compared = run(["check", "--deep"]);
-        for ordinal in 0..3 {
-            let is_old = self.cluster.status(ordinal).await.unwrap().feature_level_offered < 6;
-            let is_left_out = compared.contains(&format!("node {ordinal} cannot be compared"));
-            assert_eq!(is_left_out, is_old, "{compared}");
-        }
+        assert!(!compared.contains("has no digest"), "{compared}");
         let events = run(["events", "--since=1h"]);
         assert!(!events.contains("member_differs"), "{events}");
     }
@@ -269,17 +265,15 @@ async fn watch_holds(address: &str) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the releases, which takes minutes"]
+#[ignore = "takes minutes"]
 async fn releases_form_one_cluster_during_an_upgrade_and_back() {
-    for folder in releases() {
-        let (earlier, present) = (Release::earlier(&folder), Release::present());
-        let mut upgraded = Upgraded::start(&earlier, Effort::THOROUGH).await;
-        for release in [&present, &earlier, &present] {
-            upgraded.install(release).await;
-        }
-        upgraded.finish().await;
-        upgrade_to_a_new_level(&earlier, Effort::THOROUGH).await;
+    let (earlier, present) = (Release::earlier(&last_release()), Release::present());
+    let mut upgraded = Upgraded::start(&earlier, Effort::THOROUGH).await;
+    for release in [&present, &earlier, &present] {
+        upgraded.install(release).await;
     }
+    upgraded.finish().await;
+    upgrade_to_a_new_level(&earlier, Effort::THOROUGH).await;
 }
 
 /// With one and with two upgraded nodes, each release leads while clients use every operation.

@@ -114,6 +114,6 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
             let expires = [Judge::Expiry, Judge::Locks, Judge::Renewals].into_iter().any(judges);
             plan.drills && plan.round_trip_ms > 0 && !plan.promises && !expires
         }
-        Bug::NextLevel => return None,
+        Bug::NextLevel | Bug::EarlierLevel => return None,
     })
 }

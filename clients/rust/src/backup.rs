@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::timeout;
-use tonic::{Code, Streaming};
+use tonic::Streaming;
 
 use super::{
     Client, ClientError, Header,
@@ -43,13 +43,12 @@ impl Client {
     /// moment. With `head_only`, it ends before the keys.
     ///
     /// # Errors
-    /// If no node can make one. [`ClientError::is_invalid`] if the node's release has no backups.
+    /// If no node can make one.
     pub async fn backup(&self, head_only: bool) -> Result<Backup, ClientError> {
         self.begin_backup(pb::BackupRequest { head_only, ..Default::default() }).await
     }
 
-    /// Begins a backup of a part of the installation. Nodes before release 0.5 ignore the scope, so
-    /// the backup's head must confirm it.
+    /// Begins a backup of a part of the installation.
     ///
     /// # Errors
     /// As [`Client::backup`].
@@ -71,15 +70,7 @@ impl Client {
             let mut stub = ClusterClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES);
             async move { stub.backup(request).await }.boxed()
         };
-        let stream = self.open(Prefer::First, send).await.map_err(|error| match error {
-            ClientError::Refused(mut refusal) if refusal.code == Code::Unimplemented => {
-                refusal.message = "this node's release has no backups yet; finish the upgrade of \
-                                   the cluster, or name an upgraded node with --endpoints"
-                    .into();
-                ClientError::Refused(refusal)
-            }
-            other => other,
-        })?;
+        let stream = self.open(Prefer::First, send).await?;
         Ok(Backup { stream, timeout: self.timeout.max(MIN_TIMEOUT) })
     }
 
@@ -87,7 +78,7 @@ impl Client {
     /// remember revisions of another cluster then never take a new value for an old one.
     ///
     /// # Errors
-    /// If no node accepts the request, or an upgrade from 0.1.0 is not finished.
+    /// If no node accepts the request.
     pub async fn raise_revision(&self, revision: u64) -> Result<Header, ClientError> {
         let request = pb::RaiseRevisionRequest { revision };
         // A repetition changes nothing.

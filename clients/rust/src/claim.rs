@@ -17,10 +17,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use super::{
-    Client, ClientError, Compare, ElementsType, Look, Operation, Part, Txn, keyed::Keyed,
-    retry::Kind,
-};
+use super::{Client, ClientError, ElementsType, Look, Part, keyed::Keyed, retry::Kind};
 use crate::proto::v1::{self as pb, keep_fill_request::Action};
 
 /// The least timeout for getting, renewing and releasing a token. It outlasts an election.
@@ -35,8 +32,8 @@ pub(super) const RENEWALS: u32 = 3;
 pub(super) enum ClaimKind {
     /// A lock, or a position in its queue.
     Lock,
-    /// The lease for filling a key. It expires at `ends`, unless it is renewed.
-    Fill { ends: Instant },
+    /// The lease for filling a key.
+    Fill,
 }
 
 /// A token. Dropping the claim releases the token in the background.
@@ -172,20 +169,7 @@ impl Client {
                 let request = pb::UnlockRequest { name, keyspace, token, session: None };
                 self.write(request).await.map(drop)
             }
-            ClaimKind::Fill { ends } => {
-                match self.keep_fill(name.clone(), token, Action::End(true)).await {
-                    // Before feature level 6, only a write of the key ends its lease.
-                    Err(error) if error.code() == Code::Unimplemented => {
-                        // After the lease has expired, the write could end another client's lease.
-                        if Instant::now() >= ends {
-                            return Ok(());
-                        }
-                        let missing = Txn::new().when(Compare::absent(name.clone()));
-                        self.txn(missing.then(Operation::delete(name))).await.map(drop)
-                    }
-                    ended => ended,
-                }
-            }
+            ClaimKind::Fill => self.keep_fill(name, token, Action::End(true)).await,
         }
     }
 }

@@ -64,10 +64,10 @@ pub struct NodeStatus {
     pub shards: u32,
     /// The id of the shard's own cluster. With one shard, the header has the same.
     pub shard_cluster_id: String,
-    /// What the node has used; `None` before release 0.4.
+    /// What the node has used, if it reports that.
     pub usage: Option<Usage>,
     /// The node has every write that was acknowledged longer ago than this, plus the network delay.
-    /// `None` if the node cannot tell, and before release 0.4.
+    /// `None` if the node cannot tell.
     pub staleness: Option<Duration>,
 }
 
@@ -165,7 +165,6 @@ impl Client {
     ///
     /// # Errors
     /// If the node cannot be reached, has passed that time, or is busy with another digest.
-    /// Releases before 0.6 answer `Unimplemented`.
     pub async fn digest(&self, endpoint: &Endpoint, clock_ms: i64) -> Result<Digest, ClientError> {
         let answer = self.ask_one(endpoint, Kind::Read, pb::DigestRequest { clock_ms }).await?;
         Ok(Digest { index: answer.index, value: answer.digest })

@@ -21,7 +21,6 @@ use tokio::{
     sync::Semaphore,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use tonic::Code;
 
 use super::{
     Client, ClientError, GetResult, Ttl,
@@ -289,11 +288,9 @@ impl Client {
         request: pb::GetRequest,
     ) -> Result<(GetResult, Claim), ClientError> {
         let (key, waiting) = (request.key.clone(), self.in_background().waiting());
-        let lease_ms = request.fill.map_or(0, |fill| fill.lease_ms.unsigned_abs());
         // If a node fails after it has granted a token, the token ends with its lease.
         let answer = waiting.call(Kind::Write, request.leader(), request).await?;
-        let ends = Instant::now() + Duration::from_millis(lease_ms);
-        let claim = Claim::new(&self, ClaimKind::Fill { ends }, key, answer.fill_token);
+        let claim = Claim::new(&self, ClaimKind::Fill, key, answer.fill_token);
         Ok((answer.into(), claim))
     }
 }
@@ -318,7 +315,7 @@ pub(super) async fn renew(
         sleep_until(granted + lease / RENEWALS).await;
         loop {
             while let Err(error) = keep().await {
-                if error.is_not_held() || error.code() == Code::Unimplemented {
+                if error.is_not_held() {
                     return;
                 }
                 sleep(PAUSE.max(lease / 10)).await;

@@ -90,7 +90,7 @@ pub struct Limits {
     pub session_bytes: u64,
     /// The built-in limits of the node's release, by name.
     pub fixed: Vec<(String, u64)>,
-    /// Where the memory of the answering node goes: bytes by name. Empty before release 0.4.
+    /// Where the memory of the answering node goes: bytes by name.
     pub memory: Vec<(String, u64)>,
 }
 
@@ -118,13 +118,6 @@ impl Client {
         options: KeyspaceOptions,
         shard: u32,
     ) -> Result<Header, ClientError> {
-        // A release without shards would ignore the number.
-        if shard > 0 && !self.has_several_shards().await? {
-            return Err(ClientError::Invalid(format!(
-                "cannot create the keyspace {name}: there is no shard {shard}, only shard 0; add \
-                 shards first, as docs/shards.md describes"
-            )));
-        }
         let request = pb::CreateKeyspaceRequest {
             name: name.to_owned(),
             cap_bytes: options.cap_bytes,

@@ -364,8 +364,8 @@ async fn refresh(pool: Weak<Pool>) {
     }
 }
 
-/// Lists the shards, if there are several. It asks for the status first, because older releases
-/// lack ListShards.
+/// Lists the shards, if there are several. It asks for the status first, because that waits
+/// for no other node.
 pub(super) async fn list_shards(pool: Weak<Pool>) {
     let Some((_, status)) = ask_any(&pool, StatusRequest {}).await else { return };
     let mut shards = Vec::new();

@@ -6,8 +6,6 @@
 
 use std::sync::Arc;
 
-use tonic::Code;
-
 use super::{Client, ClientError, Header, Member, pool::Prefer, retry::Kind};
 use crate::proto::v1 as pb;
 
@@ -133,47 +131,17 @@ pub struct KeyspaceMove {
 }
 
 impl Client {
-    /// Lists all shards with their members and keyspaces. A release without shards counts as one.
+    /// Lists all shards with their members and keyspaces.
     ///
     /// # Errors
     /// If no node answers in time. A shard that does not answer is no error.
     pub async fn shards(&self) -> Result<Shards, ClientError> {
-        match self.call(Kind::Read, Prefer::Leader, pb::ListShardsRequest {}).await {
-            Ok(answer) => Ok(Shards {
-                header: answer.header.into(),
-                shards: answer.shards.into_iter().map(Shard::from).collect(),
-                spread: answer.spread.into_iter().map(SpreadProgress::from).collect(),
-            }),
-            Err(error) if error.code() == Code::Unimplemented => self.only_shard().await,
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Describes a cluster whose release has no shards.
-    async fn only_shard(&self) -> Result<Shards, ClientError> {
-        let members = self.members().await?;
-        let (limits, keyspaces) = (self.limits().await?, self.keyspaces().await?.keyspaces);
-        let reserved: u64 = keyspaces.iter().map(|keyspace| keyspace.cap_bytes).sum();
-        let keyspaces = keyspaces.into_iter().map(|keyspace| PlacedKeyspace {
-            name: keyspace.name,
-            keys: keyspace.keys,
-            bytes: keyspace.bytes,
-            cap_bytes: keyspace.cap_bytes,
-            effective_cap_bytes: keyspace.effective_cap_bytes,
-            ..PlacedKeyspace::default()
-        });
-        let cap_bytes = limits.effective_cap_bytes;
-        let shard = Shard {
-            cluster_id: members.header.cluster_id.clone(),
-            answers: true,
-            members: members.members,
-            bytes: limits.bytes,
-            cap_bytes,
-            available_bytes: (cap_bytes > 0).then(|| cap_bytes.saturating_sub(reserved)),
-            keyspaces: keyspaces.collect(),
-            ..Shard::default()
-        };
-        Ok(Shards { header: members.header, shards: vec![shard], spread: Vec::new() })
+        let answer = self.call(Kind::Read, Prefer::Leader, pb::ListShardsRequest {}).await?;
+        Ok(Shards {
+            header: answer.header.into(),
+            shards: answer.shards.into_iter().map(Shard::from).collect(),
+            spread: answer.spread.into_iter().map(SpreadProgress::from).collect(),
+        })
     }
 
     /// Whether the installation has more than one shard. Unlike [`Client::shards`], this waits for
@@ -224,8 +192,8 @@ impl Client {
     /// repeated. It also spreads a gathered keyspace again.
     ///
     /// # Errors
-    /// [`ClientError::is_no_keyspace`]. [`ClientError::is_invalid`] if the keyspace moves, if an
-    /// upgrade is not finished, or as [`SpreadOptions::force`] says.
+    /// [`ClientError::is_no_keyspace`]. [`ClientError::is_invalid`] if the keyspace moves, or as
+    /// [`SpreadOptions::force`] says.
     pub async fn spread_keyspace(
         &self,
         name: &str,
@@ -234,13 +202,6 @@ impl Client {
         let request = pb::SpreadKeyspaceRequest { name: name.to_owned(), force, split_multi };
         match self.call(Kind::Write, Prefer::Leader, request).await {
             Ok(answer) => Ok(answer.progress.unwrap_or_default().into()),
-            Err(ClientError::Refused(mut refusal)) if refusal.code == Code::Unimplemented => {
-                refusal.message = format!(
-                    "cannot spread the keyspace {name}: this node's release has no spread \
-                     keyspaces; upgrade the cluster first"
-                );
-                Err(ClientError::Refused(refusal))
-            }
             Err(error) => Err(error.naming(name)),
         }
     }
@@ -249,13 +210,6 @@ impl Client {
         let request = pb::MoveKeyspaceRequest { name: name.to_owned(), shard, cancel };
         match self.call(Kind::Write, Prefer::Leader, request).await {
             Ok(answer) => Ok(answer.header.into()),
-            Err(ClientError::Refused(mut refusal)) if refusal.code == Code::Unimplemented => {
-                refusal.message = format!(
-                    "cannot move the keyspace {name}: this node's release has no shards; upgrade \
-                     the cluster first"
-                );
-                Err(ClientError::Refused(refusal))
-            }
             Err(error) => Err(error.naming(name)),
         }
     }

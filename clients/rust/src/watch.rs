@@ -208,8 +208,8 @@ pub(super) struct Progress {
     report_every: Duration,
     /// The position from which to resume. `None` while the present entries come.
     position: Option<pb::WatchPosition>,
-    /// The cluster id in the first response. The client compares later ones with it, because nodes
-    /// of release 0.3 do not check the origin of a position.
+    /// The cluster id in the first response. The client compares later ones with it, because a
+    /// watch has no position for the node to check while the present entries come.
     cluster_id: Option<String>,
     stream: Option<Streaming<pb::WatchResponse>>,
     /// Received, but not returned yet.

@@ -134,6 +134,9 @@ pub enum Bug {
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,
+    /// No bug, but an earlier release: the node knows feature level 6 at most, and serves at every
+    /// level.
+    EarlierLevel,
 }
 
 static PLANTED: OnceLock<Bug> = OnceLock::new();

@@ -94,7 +94,9 @@ pub use keyspace::{Defragmentation, ENTRY_OVERHEAD_BYTES, PACKED_LEVEL, ValueSiz
 pub use machine::Machine;
 pub use machine::garbage::Garbage;
 pub use machine::leases::{AllLeases, Lease, LeaseKind};
-pub use machine::level::{FEATURE_LEVEL, first_release, highest_level, way_back};
+pub use machine::level::{
+    FEATURE_LEVEL, first_release, highest_level, min_serving_level, way_back,
+};
 pub use machine::membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operations::{
     Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation,

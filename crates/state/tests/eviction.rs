@@ -6,9 +6,9 @@ use larder_base::{
     time::UnixMillis,
 };
 use larder_state::{
-    Command, Compare, Condition, Found, KeyspaceInfo, MAX_SESSION_OUTCOMES, MAX_TXN_OPERATIONS,
-    Machine, Operation, OptimisticTxn, Outcome, Policy, Query, SessionId, ShardStep, Ttl, Txn,
-    TxnOperation, ValueType,
+    Command, Condition, Found, KeyspaceInfo, MAX_SESSION_OUTCOMES, MAX_TXN_OPERATIONS, Machine,
+    Operation, OptimisticTxn, Outcome, Policy, Query, SessionId, ShardStep, Ttl, Txn, TxnOperation,
+    ValueType,
 };
 use proptest::prelude::*;
 
@@ -497,9 +497,9 @@ fn reads_produce_hints_only_if_the_keyspace_is_half_full() {
     assert_eq!(hints(&machine), 1);
 }
 
-/// The hand gives up among many keys of the transaction itself.
+/// Below feature level 6, the hand gives up among many keys of the transaction itself.
 #[test]
-fn a_large_transaction_fits_once_the_keys_in_its_way_are_gone() {
+fn a_large_transaction_that_the_old_rule_rejects_fits_from_level_6() {
     const KEYS: usize = 7000;
     let mut machine = open_machine();
     let entry = 20 + larder_state::ENTRY_OVERHEAD_BYTES;
@@ -510,37 +510,22 @@ fn a_large_transaction_fits_once_the_keys_in_its_way_are_gone() {
         let used = (0..8000).map(|key| set(&format!("00-{key:07}"), "0123456789")).collect();
         apply(&mut machine, 0, used);
     }
-    let mut helped = 0;
     for round in 10..15 {
         let write = |key| TxnOperation::Write(set(&format!("{round}-{key:07}"), "0123456789"));
         let txn = Txn { then: (0..KEYS).map(write).collect(), ..Txn::default() };
-        let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else {
-            panic!("no view")
-        };
-        let victims = view.victims_of(&txn);
-        if !victims.is_empty() {
-            helped += 1;
-            let upgrade = vec![Operation::RaiseLevel(6), Operation::Txn(txn.clone())];
-            let unaided = apply(&mut machine.clone(), 0, upgrade).remove(1).outcome;
-            assert!(matches!(unaided, Outcome::Txn { succeeded: true, .. }), "{unaided:?}");
-            let refused = apply_one(&mut machine, Operation::Txn(txn.clone())).outcome;
-            assert!(matches!(refused, Outcome::Rejected(Rejection::NoRoom { .. })), "{refused:?}");
-            let delete = |compare: &Compare| {
-                TxnOperation::Write(Operation::Delete {
-                    key: compare.key.clone(),
-                    if_version: None,
-                    return_previous: false,
-                })
-            };
-            let then = victims.iter().map(delete).collect();
-            let deletions = Txn { compares: victims, then, ..Txn::default() };
-            apply_one(&mut machine, Operation::Txn(deletions));
+        let mut upgraded = machine.clone();
+        let done = apply_one(&mut machine, Operation::Txn(txn.clone())).outcome;
+        if matches!(done, Outcome::Rejected(Rejection::NoRoom { .. })) {
+            let upgrade = vec![Operation::RaiseLevel(6), Operation::Txn(txn)];
+            let done = apply(&mut upgraded, 0, upgrade).remove(1).outcome;
+            assert!(matches!(done, Outcome::Txn { succeeded: true, .. }), "{done:?}");
+            assert!(upgraded.bytes() <= cap && upgraded.keys() > 14_400);
+            return;
         }
-        let done = apply_one(&mut machine, Operation::Txn(txn)).outcome;
         assert!(matches!(done, Outcome::Txn { succeeded: true, .. }), "{round}: {done:?}");
         assert!(machine.bytes() <= cap && machine.keys() > 14_400);
     }
-    assert!(helped > 0, "the hand was never among the keys of a transaction");
+    panic!("the hand was never among the keys of a transaction");
 }
 
 #[test]

@@ -156,7 +156,7 @@ fn every_kind_of_write_obeys_the_limit() {
     let groups: [&dyn Fn(Operation) -> Operation; 3] =
         [&|one| one, &|one| Operation::Batch(vec![one]), &in_txn];
     for (kind, group) in kinds.iter().flat_map(|kind| groups.map(|group| (kind, group))) {
-        let check = |bytes, limit| Command::new(group(kind(bytes))).validate_within(limit);
+        let check = |bytes, limit| Command::new(group(kind(bytes))).validate_write(limit);
         assert_eq!(check(8 * MIB, limit), Ok(()));
         let refused = check(9 * MIB, limit).unwrap_err().to_string();
         assert!(refused.contains("a memory limit of at least 57"), "{refused}");

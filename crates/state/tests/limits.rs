@@ -28,7 +28,11 @@ fn set_of(key: usize, value: usize) -> Operation {
 }
 
 fn check(operation: Operation) -> Result<(), Error> {
-    Command::new(operation).validate_within(larder_state::ValueLimit::LEAST)
+    let command = Command::new(operation);
+    if command.depends_on_value_limit() {
+        command.validate_write(larder_state::ValueLimit::LEAST)?;
+    }
+    command.validate()
 }
 
 /// The error must be `Invalid` and name all these numbers.

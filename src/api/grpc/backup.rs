@@ -34,8 +34,7 @@ pub(super) async fn start(
 ) -> Result<Paced<AnswerStream<pb::BackupResponse>, pb::BackupResponse>> {
     let (metadata, _, request) = request.into_parts();
     let (api, ctx) = (Arc::clone(&caller.api), caller.ctx(&metadata)?);
-    // A node of another shard says in a header which parts it expects. Clients and nodes of release
-    // 0.3 send none.
+    // A node of another shard says in a header which parts it expects. Clients send none.
     let lacking: Option<Lacking> = caller.partitions(&metadata)?;
     let scope = api.streams.backup_scope(&request, caller.is_node(), lacking)?;
     let source = if request.local || request.before_revision > 0 {

@@ -130,24 +130,6 @@ def stuck_loader(stage: Stage) -> None:
     stage.each(outlast_lease)
 
 
-def node_without_keep_fill(stage: Stage) -> None:
-    """A node of an older release neither renews nor ends a lease by its token."""
-
-    def step(driver: Driver, key: str) -> None:
-        proxy = stage.proxies[driver.name]
-        proxy.hooks = Refuse(grpc.StatusCode.UNIMPLEMENTED, "KeepFill")
-        failing = begin_loader(driver, f"{key}failing")
-        failing.loader_fails()
-        failing.expect("error NO LOADER")
-        stage.observer.await_no_lease(f"{key}failing")
-        outlast_lease(driver, f"{key}slow")
-        cancel_loader(stage, driver, f"{key}cancelled")
-        fail_to_refresh(stage, driver, f"{key}stale")
-
-    stage.use_proxies()
-    stage.each(step)
-
-
 def fail_open(stage: Stage) -> None:
     """Only with the option does a call load while no node serves it."""
 

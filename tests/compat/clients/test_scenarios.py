@@ -353,7 +353,6 @@ SCENARIOS: dict[type[Fixture], list[Callable[[Stage], None]]] = {
         loaders.cancelled_loader,
         loaders.slow_loader,
         loaders.stuck_loader,
-        loaders.node_without_keep_fill,
         loaders.fail_open,
         loaders.lease_is_never_granted,
         sharing.shared_error,

@@ -1612,11 +1612,6 @@ def the_notes_say_what_to_type_and_what_it_means():
             if word not in said
         )
         report(f"the notes for {values} say `{word}`:\n{said}" for word in lacks if word in said)
-    # New shards wait for the end of an upgrade, so only `helm upgrade` with shards says so.
-    finish = "kubectl -n cache exec larder-0 -- larder upgrade finish"
-    for name, wanted in ("shards", True), ("default", False):
-        found = finish in notes(bases()[name], "--is-upgrade")
-        report(rules.unlike(f"`{finish}` in the notes of an upgrade of {name}", found, wanted))
     for name, values in matrix().items():
         if not is_sampled(name):
             continue

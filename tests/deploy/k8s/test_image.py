@@ -236,7 +236,7 @@ def end_to_end_run_renders_every_step(_: Path) -> None:
     wrong = run(ROOT / "tests/deploy/k8s/run", "--dry-run", "--only", "no-such-step")
     assert wrong.returncode == 2 and "--list names them" in wrong.stderr, wrong.stderr
     wrong = run(ROOT / "tests/deploy/k8s/run", "--list", "--earlier-image", "larder:no-commit")
-    assert wrong.returncode == 2 and "6a37dd9=NAME:TAG" in wrong.stderr, wrong.stderr
+    assert wrong.returncode == 2 and "a35446a3=NAME:TAG" in wrong.stderr, wrong.stderr
     assert (
         run(
             ROOT / "tests/deploy/k8s/run", "--dry-run", "--only", "install", "--image", "no-tag"

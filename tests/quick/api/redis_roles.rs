@@ -3,8 +3,8 @@
 use std::ops::Deref;
 
 use larder::{
-    service::{Cache, FUNCTIONS_KEYSPACE},
-    state::{Command, Extent, FEATURE_LEVEL, Operation, Right},
+    service::FUNCTIONS_KEYSPACE,
+    state::{Command, Extent, Operation, Right},
 };
 
 use super::{
@@ -20,11 +20,9 @@ async fn server() -> Node {
     with_roles(Node::start().await)
 }
 
-/// The same with a fake cache, because a real node raises its feature level at once.
-async fn server_at(feature_level: u32) -> Server {
-    let cache = MachineCache::at_level(feature_level);
-    assert_eq!(cache.replica().feature_level(), feature_level);
-    with_roles(Server::start_with(cache, Default::default()).await)
+/// The same with a fake cache.
+async fn fake_server() -> Server {
+    with_roles(Server::start_with(MachineCache::open(), Default::default()).await)
 }
 
 fn with_roles<S: Deref<Target = Ports>>(server: S) -> S {
@@ -119,50 +117,47 @@ async fn refused(client: &mut Client, command: &str, error: &str) {
 
 #[tokio::test]
 async fn no_role_changes_or_reads_the_code_of_another() {
-    let (older, present) = (server_at(3).await, server().await);
-    for server in [&*older, &*present] {
-        let (mut cart, mut shop) = (login(server, "cart").await, login(server, "shop").await);
-        let (mut data, mut viewer) = (login(server, "data").await, login(server, "viewer").await);
-        cart.ask(&load("LOAD", ("a", "f"), 1, 0), "$1\na").await;
-        cart.ask(&load("LOAD REPLACE", ("a", "f"), 2, 0), "$1\na").await;
-        data.ask(&load("LOAD", ("b", "g"), 3, 0), "$1\nb").await;
-        // Whatever the replies are, only the role itself may get this code.
-        for names in [("a", "f"), ("b", "g"), ("c", "f"), ("d", "g"), ("e", "h")] {
-            shop.reply(&load("LOAD REPLACE", names, 666, 0)).await;
-        }
-        for _ in 0..2 {
-            shop.reply("FUNCTION DELETE a").await;
-            shop.reply("FUNCTION DELETE b").await;
-            for client in [&mut cart, &mut viewer] {
-                client.ask("FCALL_RO f 0", ":2").await;
-                client.ask("FCALL_RO g 0", ":3").await;
-                client.ask("FCALL_RO h 0", "-ERR Function not found").await;
-            }
-            data.ask("FCALL g 0", ":3").await;
-        }
-        refused(&mut shop, "FUNCTION DELETE b", "NOPERM").await;
-        refused(&mut shop, "FUNCTION FLUSH", "NOPERM").await;
-        refused(&mut data, "FCALL h 0", "belongs to the role shop").await;
-        // A pipeline keeps the libraries that its first call has read.
-        shop.send(b"FCALL h 0\r\nAUTH data\r\n").await;
-        shop.expect(":666\r\n+OK\r\n", "a call, and another role").await;
-        refused(&mut shop, "FCALL h 0", "NOPERM").await;
-
-        let mut nobody = login(server, "nobody").await;
-        for command in ["FUNCTION LIST WITHCODE", "FUNCTION DUMP"] {
-            let own = cart.reply(command).await;
-            assert!(own.contains("return 2") && own.matches("return").count() == 1, "{own}");
-            assert!(!viewer.reply(command).await.contains("return"));
-            assert!(data.reply(command).await.contains("return 666"));
-            refused(&mut nobody, command, "NOPERM").await;
-        }
-        data.ask(&load("LOAD REPLACE", ("a", "f"), 4, 0), "$1\na").await;
-        cart.ask("FCALL f 0", ":4").await;
-        data.ask("FUNCTION DELETE e", "+OK").await;
-        login(server, "shop").await.ask("FCALL h 0", "-ERR Function not found").await;
+    let server = server().await;
+    let (mut cart, mut shop) = (login(&server, "cart").await, login(&server, "shop").await);
+    let (mut data, mut viewer) = (login(&server, "data").await, login(&server, "viewer").await);
+    cart.ask(&load("LOAD", ("a", "f"), 1, 0), "$1\na").await;
+    cart.ask(&load("LOAD REPLACE", ("a", "f"), 2, 0), "$1\na").await;
+    data.ask(&load("LOAD", ("b", "g"), 3, 0), "$1\nb").await;
+    // Whatever the replies are, only the role itself may get this code.
+    for names in [("a", "f"), ("b", "g"), ("c", "f"), ("d", "g"), ("e", "h")] {
+        shop.reply(&load("LOAD REPLACE", names, 666, 0)).await;
     }
-    older.stop().await;
-    present.stop().await;
+    for _ in 0..2 {
+        shop.reply("FUNCTION DELETE a").await;
+        shop.reply("FUNCTION DELETE b").await;
+        for client in [&mut cart, &mut viewer] {
+            client.ask("FCALL_RO f 0", ":2").await;
+            client.ask("FCALL_RO g 0", ":3").await;
+            client.ask("FCALL_RO h 0", "-ERR Function not found").await;
+        }
+        data.ask("FCALL g 0", ":3").await;
+    }
+    refused(&mut shop, "FUNCTION DELETE b", "NOPERM").await;
+    refused(&mut shop, "FUNCTION FLUSH", "NOPERM").await;
+    refused(&mut data, "FCALL h 0", "belongs to the role shop").await;
+    // A pipeline keeps the libraries that its first call has read.
+    shop.send(b"FCALL h 0\r\nAUTH data\r\n").await;
+    shop.expect(":666\r\n+OK\r\n", "a call, and another role").await;
+    refused(&mut shop, "FCALL h 0", "NOPERM").await;
+
+    let mut nobody = login(&server, "nobody").await;
+    for command in ["FUNCTION LIST WITHCODE", "FUNCTION DUMP"] {
+        let own = cart.reply(command).await;
+        assert!(own.contains("return 2") && own.matches("return").count() == 1, "{own}");
+        assert!(!viewer.reply(command).await.contains("return"));
+        assert!(data.reply(command).await.contains("return 666"));
+        refused(&mut nobody, command, "NOPERM").await;
+    }
+    data.ask(&load("LOAD REPLACE", ("a", "f"), 4, 0), "$1\na").await;
+    cart.ask("FCALL f 0", ":4").await;
+    data.ask("FUNCTION DELETE e", "+OK").await;
+    login(&server, "shop").await.ask("FCALL h 0", "-ERR Function not found").await;
+    server.stop().await;
 }
 
 #[tokio::test]
@@ -181,14 +176,11 @@ async fn roles_with_the_same_permissions_share_libraries_that_no_reader_gets() {
 
 #[tokio::test]
 async fn an_application_keeps_its_library_through_an_upgrade() {
-    let server = server_at(3).await;
+    let server = server().await;
     let (mut cart, mut data) = (login(&server, "cart").await, login(&server, "data").await);
     // A library of an earlier release has no owner, like this one.
     data.ask(&load("LOAD", ("old", "f"), 1, 0), "$3\nold").await;
-    cart.ask(&load("LOAD REPLACE", ("old", "f"), 1, 0), "$3\nold").await;
-    refused(&mut cart, &load("LOAD REPLACE", ("old", "f"), 2, 0), "larder upgrade finish").await;
     cart.ask(&load("LOAD", ("new", "g"), 3, 0), "$3\nnew").await;
-    server.cache.raise_level(FEATURE_LEVEL);
     cart.ask("FCALL g 0", ":3").await;
     cart.ask(&load("LOAD REPLACE", ("old", "f"), 2, 0), "$3\nold").await;
     cart.ask("FCALL f 0", ":2").await;
@@ -212,7 +204,7 @@ async fn each_role_has_a_quota_for_libraries() {
 
 #[tokio::test]
 async fn each_change_of_libraries_is_audited() {
-    let server = server_at(FEATURE_LEVEL).await;
+    let server = fake_server().await;
     let (mut cart, mut data) = (login(&server, "cart").await, login(&server, "data").await);
     for number in [1, 1, 2] {
         cart.ask(&load("LOAD REPLACE", ("a", "f"), number, 0), "$1\na").await;
@@ -229,7 +221,7 @@ async fn each_change_of_libraries_is_audited() {
 #[tokio::test]
 #[ignore = "it is slow; the long run has it"]
 async fn no_role_pushes_out_the_scripts_of_a_smaller_one_through_any_number_of_nodes() {
-    let first = server_at(FEATURE_LEVEL).await;
+    let first = fake_server().await;
     let mut cart = login(&first, "cart").await;
     let sha1 = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     cart.ask("SCRIPT LOAD \"return 1\"", &format!("$40\n{sha1}")).await;

@@ -2,7 +2,7 @@
 //! other members. All other tests use a real [`Node`](super::node::Node).
 //!
 //! The fake cache has no leader and no log. So its transactions take the route that production
-//! takes only beside an older release.
+//! takes only for a PUBLISH in MULTI.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -65,11 +65,6 @@ pub struct MachineCache {
 impl MachineCache {
     /// An empty state that accepts writes.
     pub fn open() -> Arc<Self> {
-        Self::at_level(FEATURE_LEVEL)
-    }
-
-    /// The same with a feature level.
-    pub fn at_level(level: u32) -> Arc<Self> {
         let cache = Self {
             machine: Mutex::new(Machine::new()),
             clock: AtomicI64::new(START_MS),
@@ -82,12 +77,8 @@ impl MachineCache {
         };
         cache.gate.close();
         cache.apply(Command::new(Operation::Open));
-        cache.raise_level(level);
+        cache.apply(Command::new(Operation::RaiseLevel(FEATURE_LEVEL)));
         Arc::new(cache)
-    }
-
-    pub fn raise_level(&self, level: u32) {
-        self.apply(Command::new(Operation::RaiseLevel(level)));
     }
 
     /// Like [`Self::open`], but calls wait for [`Self::gate`].
@@ -212,7 +203,9 @@ impl Cache for MachineCache {
         let call = beginning(format_args!("write {:?}", command.operation));
         self.enter(call, ctx).await?;
         let command = stage(self, command, ctx).await?;
-        command.validate_within(self.machine.lock().unwrap().value_limit())?;
+        if command.depends_on_value_limit() || command.validate().is_err() {
+            command.validate_write(self.machine.lock().unwrap().value_limit())?;
+        }
         Ok(self.apply(command))
     }
 

@@ -317,8 +317,14 @@ impl Relay {
             "Status" if self.is_isolated.load(Ordering::SeqCst) => {
                 Ok(stream::once(ready(Ok(Bytes::new()))).boxed())
             }
+            // The server behind the relay has no placement, so the relay lists the only shard.
+            "ListShards" => {
+                let shards = vec![pb::Shard { answers: true, ..Default::default() }];
+                let listed = pb::ListShardsResponse { shards, ..Default::default() };
+                Ok(stream::once(ready(Ok(listed.encode_to_vec().into()))).boxed())
+            }
             // The client sends these on its own account, so tests cannot tell when.
-            "Members" | "Status" | "ListShards" | "OpenSession" | "CloseSession" => asked.await,
+            "Members" | "Status" | "OpenSession" | "CloseSession" => asked.await,
             _ => self.run(asked).await,
         }
     }

@@ -9,6 +9,7 @@ use hyper::Request;
 use larder::{
     proto::link::{Call, Words, call},
     service::LINK_PATH,
+    state::FEATURE_LEVEL,
 };
 use prost::Message;
 
@@ -29,7 +30,8 @@ fn with_length(call: &[u8]) -> Vec<u8> {
 
 /// Sends these bytes on a new stream, and reads nothing until the node ends it.
 async fn send_only(client: SendRequest<Bytes>, bytes: Bytes) -> anyhow::Result<()> {
-    let request = Request::post(format!("http://larder{LINK_PATH}")).body(())?;
+    let request = Request::post(format!("http://larder{LINK_PATH}"));
+    let request = request.header("larder-level", FEATURE_LEVEL).body(())?;
     let (_unread, mut sending) = client.ready().await?.send_request(request, false)?;
     sending.send_data(bytes, false)?;
     std::future::poll_fn(|cx| sending.poll_reset(cx)).await?;

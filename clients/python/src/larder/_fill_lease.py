@@ -37,7 +37,7 @@ class FillLease:
             except Unavailable:
                 pass
             except LarderError as error:
-                # The lease has ended, or the node is too old to renew it.
+                # The lease has ended.
                 _log.debug("could not renew the lease of %r: %s", self._key, error)
 
     def end(self) -> None:
@@ -73,18 +73,8 @@ class FillLease:
         try:
             await self._cluster.calls.call("KeepFill", keep, deadline)
         except LarderError as error:
-            if error.reason == "NOT_HELD":
-                return
-            if error.code != "UNIMPLEMENTED":
+            if error.reason != "NOT_HELD":
                 raise
-            # At an older node, deleting the missing key ends its lease, whoever has it by now.
-            if monotonic() - self.granted_at < self.seconds:
-                request = pb.TxnRequest(
-                    keyspace=self._keyspace,
-                    compares=[pb.Compare(key=self._key, exists=False)],
-                    then=[pb.BatchOperation(delete=pb.DeleteRequest(key=self._key))],
-                )
-                await self._cluster.write("Txn", request, deadline)
 
     def _keep_request(self, token: int, **action: Any) -> pb.KeepFillRequest:
         address: dict[str, Any] = {"key": self._key, "keyspace": self._keyspace}

@@ -163,7 +163,7 @@ impl LeaderFinder {
                 let own = all.shards.into_iter().filter(|shard| shard.number == self.shard);
                 own.flat_map(|shard| shard.members).collect()
             }
-            // A release without shards, or a shard without a leader.
+            // The shard may have no leader.
             Err(_) => self.client.members().await?.members,
         };
         // A member that has not reported yet has no address.

@@ -6,7 +6,7 @@
 
 use crate::{
     admission::accounts,
-    state::{HISTORY_PART, LimitsInfo, MAX_HISTORY_BYTES, PACKED_LEVEL, SESSIONS_PART},
+    state::{HISTORY_PART, LimitsInfo, MAX_HISTORY_BYTES, SESSIONS_PART},
 };
 
 const MIB: u64 = 1 << 20;
@@ -34,20 +34,16 @@ impl MemoryBudget {
         Self { limit, state: state.max(entries + entries / 7), entries }
     }
 
-    /// The usable memory: the most counted bytes of keys and values, at this feature level and with
-    /// this usage. `usage.budget` is the usable memory so far.
-    pub fn usable(&self, feature_level: u32, usage: &LimitsInfo) -> u64 {
-        if feature_level < PACKED_LEVEL {
-            return self.entries_of_release_0_3();
-        }
+    /// The usable memory: the most counted bytes of keys and values, with this usage.
+    /// `usage.budget` is the usable memory so far.
+    pub fn usable(&self, usage: &LimitsInfo) -> u64 {
         let history = (self.entries / HISTORY_PART).min(MAX_HISTORY_BYTES);
         let rounding = usage.allocated_bytes.saturating_sub(usage.bytes);
         let others = history + rounding + usage.session_bytes + usage.claims_bytes;
         let excess = others.saturating_sub(self.state - self.entries);
         let step = self.step();
         let lowered = self.entries.saturating_sub(excess.next_multiple_of(step));
-        // Never less than in release 0.3, so that an upgrade evicts nothing.
-        let usable = lowered.max(self.entries_of_release_0_3());
+        let usable = lowered.max(self.floor());
         // Hysteresis: keep the present value if it would rise by at most two steps, unless it
         // returns to the full `entries`. Otherwise it would change with each write.
         let is_near = (usable.saturating_sub(2 * step)..usable).contains(&usage.budget);
@@ -59,9 +55,9 @@ impl MemoryBudget {
         (self.entries / STEP_PART).max(1)
     }
 
-    /// The usable memory by the formula of release 0.3, whose nodes need the data twice. It applies
-    /// while the cluster can roll back to that release.
-    fn entries_of_release_0_3(&self) -> u64 {
+    /// The least usable memory: that of data from before feature level 4, so that opening them
+    /// evicts nothing.
+    fn floor(&self) -> u64 {
         let buffers = 5 * (self.limit / 64).clamp(8 * MIB, 64 * MIB);
         let rest = self.limit.saturating_sub(128 * MIB + buffers + self.limit / 16);
         // In units of the history's size: two copies of the data, the sessions, and the history.
@@ -74,8 +70,8 @@ impl MemoryBudget {
 mod tests {
     use super::*;
 
-    fn usable(limit_mib: u64, level: u32, usage: LimitsInfo) -> u64 {
-        MemoryBudget::of(limit_mib * MIB).usable(level, &usage)
+    fn usable(limit_mib: u64, usage: LimitsInfo) -> u64 {
+        MemoryBudget::of(limit_mib * MIB).usable(&usage)
     }
 
     #[test]
@@ -87,18 +83,18 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_can_roll_back_has_the_usable_memory_of_release_0_3() {
-        let mib = [256, 512, 4096].map(|limit| usable(limit, 3, LimitsInfo::default()) / MIB);
+    fn the_floor_is_the_usable_memory_of_the_oldest_data() {
+        let mib = [256, 512, 4096].map(|limit| MemoryBudget::of(limit * MIB).floor() / MIB);
         assert_eq!(mib, [32, 142, 1550]);
     }
 
     #[test]
     fn an_upgrade_never_lowers_the_usable_memory() {
         for limit in 128..5000 {
-            let bytes = usable(limit, 3, LimitsInfo::default());
+            let bytes = MemoryBudget::of(limit * MIB).floor();
             let (allocated_bytes, session_bytes) = (bytes + bytes / 4, bytes / SESSIONS_PART);
             let usage = LimitsInfo { bytes, allocated_bytes, session_bytes, ..Default::default() };
-            assert!(usable(limit, PACKED_LEVEL, usage) >= bytes, "{limit} MiB");
+            assert!(usable(limit, usage) >= bytes, "{limit} MiB");
         }
     }
 
@@ -109,7 +105,7 @@ mod tests {
             let allocated_bytes = bytes + rounding * MIB;
             let usage =
                 LimitsInfo { bytes, allocated_bytes, session_bytes, budget, ..Default::default() };
-            usable(512, PACKED_LEVEL, usage)
+            usable(512, usage)
         };
         assert_eq!([with(0, 0, 0), with(15, 10, 0), with(0, 0, 314 * MIB)], [315 * MIB; 3]);
         let lowered = with(40, 35, 315 * MIB);

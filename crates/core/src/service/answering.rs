@@ -29,8 +29,8 @@ use crate::{
     raft::number_forwarded,
     raft::{MessageCall, Purpose, with_tags},
     service::{
-        BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, Overflow, Published,
-        Routed, Router, TxnResult,
+        BatchResult, Changes, ClusterView, Ctx, Frontend, Overflow, Published, Routed, Router,
+        TxnResult,
         cross_shard::reads::{group_of, read_answer},
         routing::{
             changes::{changes_answer, position_of, ranges_of},
@@ -43,8 +43,9 @@ use crate::{
         },
     },
     state::{
-        KeyChange, Operation, Outcome, SPREAD_LEVEL, WriteNumber,
+        KeyChange, Operation, Outcome, WriteNumber,
         codec::{decode_command, encode_applied},
+        min_serving_level,
     },
     store::ClusterId,
 };
@@ -67,7 +68,7 @@ pub struct Answering {
 struct ReplyStream {
     outbox: Arc<Outbox>,
     connection: Arc<Connection>,
-    /// The highest feature level that the node can read.
+    /// The highest feature level that the node knows; 0 if it does not say.
     level: u32,
 }
 
@@ -105,7 +106,7 @@ impl Answering {
         let (head, calls) = request.into_parts();
         let level =
             head.headers.get(LEVEL_HEADER).and_then(|text| text.to_str().ok()?.parse().ok());
-        let level = level.unwrap_or(SPREAD_LEVEL);
+        let level = level.unwrap_or(0);
         connection.mark_as_link();
         let stream = Arc::new(ReplyStream { outbox: Arc::default(), connection, level });
         let mut replies = hyper::Response::new(Arc::clone(&stream.outbox).body());
@@ -169,6 +170,11 @@ impl Answering {
     async fn run(&self, call: Result<Call>, stream: &ReplyStream) -> Result<EncodedResult> {
         debug_assert!(self.frontend.sharded().is_none(), "a node may pass on a call");
         let call = call?;
+        if stream.level < min_serving_level() {
+            let why =
+                "its release does not serve nodes of 0.6 and earlier; upgrade the calling node";
+            return Err(Error::Unavailable(why.into()));
+        }
         let timeout = Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT);
         let ctx = Ctx { pops: call.pops, ..Ctx::within(timeout) };
         let write_number =
@@ -206,7 +212,7 @@ impl Answering {
         match installation {
             Some(own) if own[..] == call.installation[..] => Ok(()),
             _ if matches!(call.request, Some(Request::Report(_))) => Ok(()),
-            // A new shard waits for the end of the upgrade, so this needs no common installation.
+            // An upgrade can finish before a new shard has heard from the others.
             _ if matches!(call.request, Some(Request::FinishUpgrade(_)))
                 && self.router.are_several() =>
             {
@@ -324,15 +330,12 @@ impl Answering {
                 None => Bytes::new(),
             },
             Request::Report(asked) if asked.only_clock => encode(&router.clock_report(ctx).await?),
-            Request::Report(asked) => self.report(asked.with_reads, stream, ctx).await?,
+            Request::Report(asked) => self.report(asked.with_reads, ctx).await?,
             Request::Outcome(asked) => {
                 let outcome = self.stopping.run_until_cancelled(router.answer_outcome(asked, ctx));
                 outcome.await.ok_or(Error::Shutdown)??
             }
             Request::Sessions(asked) => router.answer_sessions(asked.used, ctx).await?,
-            Request::RunChecked(_) if frontend.feature_level() < CHECKED_LEVEL => {
-                return Err(Error::Unimplemented("the shard is being upgraded".into()));
-            }
             Request::RunOnLeader(commands) | Request::RunChecked(commands) => {
                 let TxnResult { revision, answer } =
                     frontend.cache.run_on_leader(commands, write_number, ctx).await?;
@@ -397,11 +400,11 @@ impl Answering {
 
     /// Encodes this shard's status report. It is *confirmed* if a quorum was reached within half of
     /// the timeout. `with_reads` adds the hits and misses.
-    async fn report(&self, with_reads: bool, stream: &ReplyStream, ctx: Ctx) -> Result<Bytes> {
+    async fn report(&self, with_reads: bool, ctx: Ctx) -> Result<Bytes> {
         let (begun, half) = (Instant::now(), Ctx::within(ctx.timeout / 2));
         let has_leader = self.router.node()?.live_leader().is_some();
         let is_confirmed = has_leader && self.router.catch_up(half).await.is_ok();
-        let mut report = self.router.report_at_level(is_confirmed, stream.level)?;
+        let mut report = self.router.report(is_confirmed)?;
         if !is_confirmed && report.problem.is_empty() {
             report.problem = "no majority of its nodes is reachable".into();
         }

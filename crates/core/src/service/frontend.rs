@@ -17,7 +17,7 @@ use super::{
     cross_shard::reads::{ReadAnywhere, ValueAllowance},
     operations::scan_views::ScanViews,
     queries::{GetValues, TypedAnswer, TypedQuery, Values, ask, typed},
-    request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, ReadScope, Write},
+    request::{KeyspaceName, NO_KEYSPACE, Read, ReadScope, Write},
     response::{accepted, only, wrong_answer},
     route,
     txn::{batch_queues::BatchQueues, retry_queue::RetryQueues},
@@ -27,8 +27,8 @@ use crate::{
     error::{Bounded, Error, Rejection, Result},
     observe::{Limit, Metrics},
     state::{
-        Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Query,
-        RESTORED_METADATA_LEVEL, ValueLimit, Versioned, WriteNumber, database_id, is_database,
+        Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Query, ValueLimit,
+        Versioned, WriteNumber, database_id, is_database,
     },
     time::UnixMillis,
 };
@@ -116,9 +116,8 @@ impl Frontend {
     }
 
     /// Has the leader of a keyspace's shard run transactions in its next batch. If the keyspace is
-    /// spread, the shard is that of `partition`. `is_checked` says that they need [`CHECKED_LEVEL`]
-    /// whatever the caller's role is. `caller` is the write's exactly-once number, if a node of
-    /// another shard has sent it.
+    /// spread, the shard is that of `partition`. `caller` is the write's exactly-once number, if a
+    /// node of another shard has sent it.
     ///
     /// # Errors
     /// As [`Cache::run_on_leader`].
@@ -128,28 +127,17 @@ impl Frontend {
         partition: u8,
         commands: Bytes,
         caller: Option<WriteNumber>,
-        is_checked: bool,
         ctx: Ctx,
     ) -> Result<TxnResult> {
-        let is_checked = is_checked || !self.cache.permissions().allows_all(ctx);
         // A write from another shard is not forwarded again: its node looks for the outcome here.
         if let Some(router) = self.sharded().filter(|_| caller.is_none()) {
             let id = self.keyspace(keyspace, ctx).await?;
-            let elsewhere = router.run_elsewhere(id, partition, &commands, is_checked, ctx);
+            let elsewhere = router.run_elsewhere(id, partition, &commands, ctx);
             if let Some(ran) = Box::pin(elsewhere).await? {
                 return Ok(ran);
             }
         }
-        if is_checked && self.feature_level() < CHECKED_LEVEL {
-            return Err(Error::Unimplemented("the cluster is being upgraded".into()));
-        }
         self.cache.run_on_leader(commands, caller, ctx).await
-    }
-
-    /// Whether all shards that may run a write of the keyspace are known to have a feature level.
-    pub fn all_have_level(&self, keyspace: &KeyspaceName, level: u32) -> bool {
-        self.feature_level() >= level
-            && self.sharded().is_none_or(|router| router.others_have_level(keyspace, level))
     }
 
     /// Changes or drops a keyspace.
@@ -223,13 +211,8 @@ impl Frontend {
     pub fn write_in_any_slots(
         &self,
         write: Write,
-        mut ctx: Ctx,
+        ctx: Ctx,
     ) -> impl Future<Output = Result<(u32, Applied)>> {
-        if ctx.restored_metadata > 0
-            && !self.all_have_level(&write.keyspace, RESTORED_METADATA_LEVEL)
-        {
-            ctx.restored_metadata = 0;
-        }
         Self::write_to(&*self.cache, write, ctx)
     }
 
@@ -409,11 +392,6 @@ impl Frontend {
     pub fn date_ahead_ms_of(&self, keyspace: &KeyspaceName, key: &[u8]) -> i64 {
         let elsewhere = self.sharded().and_then(|router| router.date_ahead_ms(keyspace, key));
         elsewhere.unwrap_or_else(|| self.date_ahead_ms())
-    }
-
-    /// The feature level of the cluster, or a lower one if it has just risen.
-    pub fn feature_level(&self) -> u32 {
-        self.cache.replica().feature_level()
     }
 
     /// The limit for new values on this shard. It needs a lock, so only large requests ask.

@@ -100,8 +100,8 @@ pub use pubsub::{Deliver, PubSub};
 pub use replica::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
 pub use replica::staging::stage;
 pub use request::{
-    CHECKED_LEVEL, EXPENSIVE, FUNCTIONS_KEYSPACE, KeyspaceName, Read, ReadKeys, Request,
-    SCRIPTS_KEYSPACE, ValuePart, Write, is_expensive,
+    EXPENSIVE, FUNCTIONS_KEYSPACE, KeyspaceName, Read, ReadKeys, Request, SCRIPTS_KEYSPACE,
+    ValuePart, Write, is_expensive,
 };
 pub use response::{Changes, Completed, ReadCounts, only, wrong_answer, wrong_outcome};
 pub use routing::{

@@ -166,9 +166,6 @@ impl Request {
 
 /// A number that no keyspace ever gets: they are assigned from 0 up and never reused.
 pub(crate) const NO_KEYSPACE: u32 = u32::MAX;
-/// From this feature level on, the leader checks the permissions and the watched keys of each
-/// transaction. Earlier releases run only unwatched ones of roles that may write everything.
-pub const CHECKED_LEVEL: u32 = 4;
 /// The name of the first of the [`Fields`] of an encoded transaction, if transactions like it have
 /// taken long.
 pub const EXPENSIVE: &[u8] = b"x";

@@ -17,7 +17,7 @@ use crate::{
         reply::Reply,
     },
     service::CheckedTxn,
-    state::{MAX_VALUE_BYTES, METERED_LEVEL, Operation, Ttl},
+    state::{Operation, Ttl},
     values::operations::{plain_set, string, write},
 };
 
@@ -58,10 +58,7 @@ pub(super) fn bit_offset(offset: &[u8], unit: usize) -> Result<usize, Reply> {
 
 /// Refuses a write if a value of length `bytes` would exceed the value limit.
 pub(super) fn check_length(txn: &CheckedTxn<'_>, bytes: usize) -> Result<(), Reply> {
-    let most = match txn.feature_level() {
-        METERED_LEVEL.. => txn.value_limit().bytes(),
-        _ => MAX_VALUE_BYTES,
-    };
+    let most = txn.value_limit().bytes();
     match bytes <= most {
         true => Ok(()),
         false => Err(Reply::Error(format!(

@@ -28,8 +28,7 @@ use crate::{
 
 /// The first word of a command that goes to other members.
 pub(crate) const CLIENT: &[u8] = b"client";
-/// Replaces LIST for a role that is no administrator, whose name follows. A member of release 0.6
-/// does not know it, and lists nothing.
+/// Replaces LIST for a role that is no administrator, whose name follows.
 const LIST_OF_ROLE: &str = "list-of-role";
 /// How long to wait for other members, which answer from memory.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(300);

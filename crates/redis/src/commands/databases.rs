@@ -1,10 +1,9 @@
 //! MOVE, and COPY with DB: they take a key to another database, which is a keyspace of its own.
 //!
-//! Within a shard, such a command is one log entry (`relocate`). Between shards, or below
-//! `RELOCATE_LEVEL`, it runs in atomic steps (`CrossDatabaseStep`): one reads the value, and
-//! another writes it to the other database. MOVE then deletes the source, if it is unchanged.
-//! Otherwise MOVE deletes the copy and begins again. So no change is lost, and for a moment both
-//! databases have the key.
+//! Within a shard, such a command is one log entry (`relocate`). Between shards, it runs in atomic
+//! steps (`CrossDatabaseStep`): one reads the value, and another writes it to the other database.
+//! MOVE then deletes the source, if it is unchanged. Otherwise MOVE deletes the copy and begins
+//! again. So no change is lost, and for a moment both databases have the key.
 
 use std::sync::Arc;
 
@@ -58,8 +57,6 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// How often MOVE begins again while others change the key.
 const MOST_ATTEMPTS: usize = 100;
-/// The feature level of [`Operation::Relocate`].
-const RELOCATE_LEVEL: u32 = 4;
 
 /// A value as DUMP returns it, and when its key expires. That time is Unix time, because each shard
 /// has its own replicated clock.
@@ -166,14 +163,13 @@ async fn relocate(
 ) -> Result<Option<bool>, Reply> {
     let (node, ctx, begun) = (Arc::clone(&client.node), client.ctx(), Instant::now());
     let frontend = &node.frontend;
-    while frontend.feature_level() >= RELOCATE_LEVEL {
+    loop {
         let keyspace = frontend.keyspace(target, ctx.remaining(begun)).await?;
         let operation = Operation::Relocate { from: from.clone(), keyspace, to: to.clone(), how };
         let write = Write { keyspace: client.keyspace.clone(), session: None, operation };
         let applied = match frontend.write(write, ctx.remaining(begun)).await {
-            // The source is on a shard that is not upgraded yet, or a key is invalid. The steps
-            // handle the first case, and report the second.
-            Err(Error::Unimplemented(_) | Error::Invalid(_)) => break,
+            // A key is invalid, which the steps report.
+            Err(Error::Invalid(_)) => break,
             written => written?.1,
         };
         match (Relocated::of(&applied.outcome), applied.outcome) {

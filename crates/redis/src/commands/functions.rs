@@ -152,7 +152,7 @@ async fn change(
         let catalog = Catalog::for_administration(client, Consistency::Linearizable).await?;
         let mut all = catalog.stored().cloned().collect();
         change(&catalog, &mut all)?;
-        let writes = catalog.writes(all, client.node.frontend.feature_level())?;
+        let writes = catalog.writes(all)?;
         // Applications load their libraries at each start. That changes nothing.
         if writes.is_empty() {
             return Ok(());

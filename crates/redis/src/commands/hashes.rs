@@ -281,11 +281,8 @@ fn hincrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
         decimal::sum(before, b"0").map_err(|_| Reply::error("ERR hash value is not a float"))?;
         let sum = Bytes::from(decimal::sum(before, &delta)?);
         let (name, value) = (field.clone(), sum.clone());
-        // From feature level 3 on, a field can have a TTL, which the increment keeps.
-        let edit = match txn.feature_level() {
-            3.. => HashEdit::Put(vec![(name, Some(value), Ttl::Keep)]),
-            _ => HashEdit::Set { fields: vec![(name, value)], if_absent: false },
-        };
+        // The increment keeps the field's TTL.
+        let edit = HashEdit::Put(vec![(name, Some(value), Ttl::Keep)]);
         write(txn, Operation::EditHash { key: edited.clone(), edit })?;
         Ok(Reply::Bulk(sum))
     })

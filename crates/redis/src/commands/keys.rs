@@ -19,8 +19,8 @@ use crate::{
     service::ValuePart,
     session::client::Client,
     state::{
-        Condition, DEFAULT_KEYSPACE_NAME, METERED_LEVEL, Operation, Outcome, PartitionSet, Range,
-        Right, ScanCursor, Ttl, TxnOperation, View, ViewEntry, validate_key,
+        DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, Range, Right, ScanCursor,
+        TxnOperation, View, ViewEntry, validate_key,
     },
     values::{
         operations::{next, write},
@@ -149,32 +149,15 @@ fn transfer(
 ) -> Result<Plan, Reply> {
     let (from, to) = (arguments[1].clone(), arguments[2].clone());
     Plan::optimistic([&arguments[1], &arguments[2]], move |txn| {
-        let Some(found) = txn.get(&from)? else {
+        if txn.get(&from)?.is_none() {
             return if is_move { Err(Reply::error("ERR no such key")) } else { Ok(reply(false)) };
-        };
+        }
         if !replaces && txn.get(&to)?.is_some() {
             return Ok(reply(false));
         }
-        // Below `METERED_LEVEL`, a member may copy a string and not share it. So the string goes
-        // into a Set, where it counts toward the size of the write.
-        if from != to && (txn.feature_level() >= METERED_LEVEL || found.value_type.has_elements()) {
+        if from != to {
             let (from, to) = (from.clone(), to.clone());
             write(txn, Operation::Transfer { from, to, copies: !is_move })?;
-        } else if from != to {
-            let ttl = found.deadline.map_or(Ttl::Never, Ttl::At);
-            let set = Operation::Set {
-                key: to.clone(),
-                value: found.value,
-                value_type: found.value_type,
-                condition: Condition::None,
-                ttl,
-                return_previous: false,
-            };
-            write(txn, set)?;
-            if is_move {
-                let key = from.clone();
-                write(txn, Operation::Delete { key, if_version: None, return_previous: false })?;
-            }
         }
         Ok(reply(true))
     })

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::expiry::{Expiry, Unit};
 use crate::{
@@ -416,20 +416,9 @@ pub(crate) fn overwrite(
         )));
     }
     let length = old.len().max(end);
-    write(
-        txn,
-        // Below feature level 3, the log has no `Overwrite`, and gets the whole value.
-        if txn.feature_level() >= 3 {
-            // Without this reference, the transaction can change the value in place.
-            drop(old);
-            Operation::Overwrite { key: key.clone(), at: offset as u64, part: part.clone() }
-        } else {
-            let mut value = BytesMut::from(&old[..]);
-            value.resize(length, 0);
-            value[offset..end].copy_from_slice(part);
-            plain_set(key, value.freeze(), Ttl::Keep)?
-        },
-    )?;
+    // Without this reference, the transaction can change the value in place.
+    drop(old);
+    write(txn, Operation::Overwrite { key: key.clone(), at: offset as u64, part: part.clone() })?;
     Ok(length.into())
 }
 
@@ -453,9 +442,6 @@ pub(crate) fn rewrite(
                 _ => parts.push(block),
             }
         }
-    }
-    if txn.feature_level() < 3 {
-        return if parts.is_empty() { Ok(()) } else { write(txn, plain_set(key, new, Ttl::Keep)?) };
     }
     let mut parts = parts.into_iter();
     parts.try_for_each(|part| {

@@ -30,7 +30,12 @@ impl Client {
     /// command that does not run: an error, or `QUEUED` inside MULTI.
     pub(crate) fn admit(&mut self, arguments: &Arguments) -> Result<&'static Command, Reply> {
         let found = self.find(arguments).and_then(|command| {
-            self.note_quorum_need(command.run_for(arguments));
+            let run = command.run_for(arguments);
+            // Pub/Sub does not pass the cache, which refuses all other requests below the level.
+            if matches!(run, Run::Publish(_) | Run::Subscribe(_)) {
+                self.node.cluster.check_level()?;
+            }
+            self.note_quorum_need(run);
             self.check_slots(command, arguments)?;
             self.redirect(command, arguments)?;
             self.reserve_memory(command, arguments)?;

@@ -30,7 +30,7 @@ use crate::{
         outcomes::CommitOutcome, read_too_large,
     },
     session::client::Client,
-    state::{MAX_BATCH_BYTES, METERED_LEVEL, Operation, Outcome, Txn, TxnOperation},
+    state::{MAX_BATCH_BYTES, Operation, Outcome, Txn, TxnOperation},
     threshold,
     values::operations::{Answer, Operations, Outcomes, Transaction, next_typed},
 };
@@ -133,7 +133,7 @@ impl Pipeline {
         let key = operations.list.first().and_then(|first| first.keys().next());
         // Absolute expiry times count by the date, which may be ahead of the replicated clock.
         let ahead_ms = frontend.date_ahead_ms_of(keyspace, key.map_or(&[], |key| key));
-        let operations = operations.by_date(ahead_ms).for_level(|| frontend.feature_level());
+        let operations = operations.by_date(ahead_ms);
         let Operations { mut list, transaction, part, mut answer } = operations;
         let has_slot_rule =
             || frontend.partition_map(keyspace).is_some_and(|map| map.has_slot_rule());
@@ -202,14 +202,11 @@ impl Pipeline {
 
     /// Takes the first command if it must run solo. The log has applied nothing of it, and no later
     /// command on its keys.
-    pub(crate) fn next_handed_on(&mut self, client: &Client) -> Option<RemoteCommand> {
+    pub(crate) fn next_handed_on(&mut self) -> Option<RemoteCommand> {
         let searches = self.commands.front()?.solo_fallback.as_ref()?.searches;
         let is_limit = match self.outcomes.front()?.outcome {
             Err(Error::Invalid(_)) => !searches,
-            // Release 0.5 does not always roll back after this error.
-            Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
-                client.node.frontend.all_have_level(client.keyspace(), METERED_LEVEL)
-            }
+            Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => true,
             _ => false,
         };
         let command = self.commands.front_mut().filter(|_| is_limit)?.solo_fallback.take()?.command;

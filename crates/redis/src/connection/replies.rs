@@ -38,7 +38,7 @@ impl Handler<'_> {
         // and count once they are written.
         let copied = if work.covers(0) { work.bytes() } else { 0 };
         loop {
-            if let Some(command) = self.pipeline.next_handed_on(&self.client) {
+            if let Some(command) = self.pipeline.next_handed_on() {
                 // Nobody may hold memory while waiting for more.
                 drop(work.take_permit());
                 self.node.metrics.redis.routed(RedisRoute::HandedOn, 1);

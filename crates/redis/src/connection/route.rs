@@ -13,8 +13,7 @@
 //! or aborts, because all clients wait for a batch. Apply and a run on a snapshot both ask `aborts`
 //! whether an error ends the transaction, so no command or script can ignore such an error.
 //!
-//! The client's node runs a batch itself if an older leader cannot, so that a hot key stays fast
-//! during an upgrade. It also does so for a PUBLISH in MULTI, whose reply counts that node's
+//! The client's node runs a batch itself for a PUBLISH in MULTI, whose reply counts that node's
 //! subscribers.
 //!
 //! A cached call carries the versions of the function libraries that its node knows, and the leader

@@ -39,7 +39,7 @@ use crate::{
     },
     state::{
         ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS,
-        METERED_LEVEL, TxnOperation,
+        TxnOperation,
     },
     values::operations::{Answer, Operations, Transaction},
 };
@@ -77,7 +77,7 @@ pub(crate) fn plan(
     let count = queue.as_ref().map_or(0, Queue::len);
     let Queue { commands, packed, is_broken, payload, arguments, .. } = queue.unwrap_or_default();
     let capacity = MAX_BATCH_BYTES.saturating_sub(payload);
-    let watched = fields.conditions(watched, capacity, || client.node.frontend.feature_level());
+    let watched = fields.conditions(watched, capacity);
     if is_broken {
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
@@ -97,11 +97,8 @@ pub(crate) fn plan(
     });
     let (mut remote, mut steps): (Vec<_>, _) = (remote.collect(), steps);
     // Operations take memory outside the request's quota. So a large transaction runs on a copy if
-    // it has more arguments than one command may have, or if apply is not metered yet.
-    let wants_copy = packed.as_ref().is_some_and(|packed| {
-        arguments > packed.limit.elements()
-            || !client.node.frontend.all_have_level(client.keyspace(), METERED_LEVEL)
-    });
+    // it has more arguments than one command may have.
+    let wants_copy = packed.as_ref().is_some_and(|packed| arguments > packed.limit.elements());
     if let Some(packed) = packed {
         let runs = packed.runs.into_iter();
         let runs: Vec<_> =

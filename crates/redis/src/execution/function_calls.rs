@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    remote::message::{LIBRARIES_LEVEL, RemoteCommand, RemoteStep},
+    remote::message::{RemoteCommand, RemoteStep},
     script_calls::source,
 };
 use crate::{
@@ -34,7 +34,6 @@ impl CachedCall {
         let is_possible = is_call(arguments)
             && client.libraries.is_none()
             && frontend.has_all_keyspaces()
-            && frontend.feature_level() >= LIBRARIES_LEVEL
             && scripts::check_reader(client).is_ok();
         let catalog = is_possible.then(|| Catalog::cached_for_calls(client))??;
         let words = translate(client, &catalog, arguments).ok()?;

@@ -14,8 +14,8 @@
 //!
 //! # Storage
 //! The shared libraries are one value in a keyspace of the nodes, and those of each role another
-//! one. A call reads only the versions of the values that it needs. Nodes of release 0.3 read only
-//! the shared value, so below [`OWN_VALUES_LEVEL`] all libraries are there, each with its owner.
+//! one. A call reads only the versions of the values that it needs. Data from before feature
+//! level 4 have all libraries in the shared value, each with its owner, until the next change.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,15 +26,12 @@ use bytes::Bytes;
 
 use super::library::{self, Function, Library};
 use crate::{
-    error::Error,
     protocol::reply::Reply,
     state::{MAX_VALUE_BYTES, Operation, Ttl},
     values::operations::plain_set,
 };
 
 pub(crate) const SHARED_KEY: &[u8] = b"libraries";
-/// The feature level from which each role has a value, and so a quota, of its own.
-const OWN_VALUES_LEVEL: u32 = 4;
 
 /// One stored value: the shared libraries, or those of one role.
 pub(crate) struct StoredLibraries {
@@ -129,27 +126,17 @@ impl Catalog {
     }
 
     /// The operations that replace the stored libraries with `all`. Unchanged values get none.
-    pub(crate) fn writes(
-        &self,
-        all: Vec<Arc<Library>>,
-        feature_level: u32,
-    ) -> Result<Vec<Operation>, Reply> {
+    pub(crate) fn writes(&self, all: Vec<Arc<Library>>) -> Result<Vec<Operation>, Reply> {
         let mut by_value = vec![BTreeMap::<String, Arc<Library>>::new(); self.values.len()];
         for library in all {
-            let has_own_value =
-                |rank: &usize| feature_level >= OWN_VALUES_LEVEL || self.values[*rank].version > 0;
-            let at = self.rank(&library).filter(has_own_value).unwrap_or(self.owners.len());
+            let at = self.rank(&library).unwrap_or(self.owners.len());
             let first = by_value[at].entry(library.name.clone()).or_insert(Arc::clone(&library));
-            // Two libraries with one name in the shared value must be the same one: an application
-            // may reload a library that it loaded before the upgrade.
+            // The shared value may still have a library of a role that the client does not see.
             if first.code != library.code || first.owner.is_some() && first.owner != library.owner {
-                return Err(Error::Unimplemented(format!(
-                    "this role does not own the library {}, and roles have names of their own only \
-                     after the upgrade; run `larder upgrade finish`, or have a role that may write \
-                     everything delete the library",
+                return Err(Reply::Error(format!(
+                    "ERR Library '{}' already exists, and belongs to another role",
                     library.name
-                ))
-                .into());
+                )));
             }
         }
         let mut writes = Vec::new();
@@ -178,5 +165,31 @@ impl Catalog {
     /// The keys that were read, with their versions.
     pub(crate) fn versions(&self) -> impl Iterator<Item = (Bytes, u64)> {
         self.values.iter().map(|value| (value.key.clone(), value.version))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_moves_the_library_of_a_role_out_of_the_shared_value() {
+        let library = Arc::new(Library::new("old".into(), Some("cart".into()), "code".into()));
+        let value = |key: &'static [u8], libraries| {
+            Arc::new(StoredLibraries { key: Bytes::from_static(key), version: 1, libraries })
+        };
+        let catalog = Catalog {
+            owner: Some("cart".into()),
+            owners: vec!["cart".into()],
+            values: vec![value(b"role:cart", vec![]), value(SHARED_KEY, vec![library.clone()])],
+            may_be_stale: false,
+        };
+        assert_eq!(catalog.in_effect(), [&library]);
+        let writes = catalog.writes(vec![library]).unwrap();
+        let [Operation::Set { key: own, .. }, Operation::Delete { key: shared, .. }] = &writes[..]
+        else {
+            panic!("{writes:?}")
+        };
+        assert_eq!([&own[..], shared], [b"role:cart", SHARED_KEY]);
     }
 }

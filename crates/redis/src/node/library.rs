@@ -3,9 +3,8 @@
 //! A stored value is a list of [`Fields`], one for each library by its name. A library has a field
 //! `code`, and a field `function` for each of its functions.
 //!
-//! Release 0.3 reads any unknown field as a function, but keeps only the last of repeated fields.
-//! So newer data is in a repeated field: the owner in an extra `code` before the real one, and a
-//! function's other flags in an extra `name` before the real one.
+//! The owner is in an extra field `code` before the real one, and a function's other flags are in
+//! an extra field `name` before the real one.
 
 use std::sync::{Arc, OnceLock};
 

@@ -100,8 +100,9 @@ impl Node {
             return None;
         }
         let mut checks = self.cluster.checks().into_iter();
-        let why = checks
-            .find_map(|check| check.failing.filter(|_| ["member", "open"].contains(&check.name)));
+        let why = checks.find_map(|check| {
+            check.failing.filter(|_| ["member", "open", "level"].contains(&check.name))
+        });
         let loading = || "it has not caught up with the leader".to_owned();
         let why = why.or_else(|| self.cluster.is_loading().then(loading));
         self.has_begun.store(why.is_none(), Relaxed);

@@ -38,7 +38,7 @@ pub(super) struct Announcement {
 }
 
 impl Announcement {
-    /// The words of this node. Release 0.3 sends and reads only the first one.
+    /// The words of this node.
     pub(super) fn words(address: &HostPort, cluster: &dyn ClusterView) -> Vec<Bytes> {
         let own = || cluster.leader().filter(|leader| leader.id == cluster.node().id);
         let leader = cluster.leader_elsewhere().or_else(own).filter(|_| !cluster.is_cut_off());

@@ -43,7 +43,7 @@ pub(crate) struct Caller<'a> {
     /// `None` if the leader runs the transaction for another node.
     client: Option<&'a Client>,
     role: RoleId,
-    /// The name of the client's role, if its node has told the leader.
+    /// The name of the client's role, if the client is on another node.
     remote_role: Option<&'a str>,
 }
 

@@ -34,7 +34,7 @@ impl ReplyForm {
             words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"))
         };
         match wanted {
-            Wanted::Commands(_) | Wanted::One(_) | Wanted::Transaction(_) => Self::Reply,
+            Wanted::Commands(_) => Self::Reply,
             Wanted::Wait(asked) if reads_group(&asked.command) => Self::Entries,
             Wanted::Wait(_) | Wanted::Between(_) => Self::Words,
         }

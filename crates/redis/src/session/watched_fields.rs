@@ -15,7 +15,7 @@ use crate::{
         CollectionQuery, Compare, MAX_VALUE_BYTES, Outcome, Test, TxnOperation, Wanted,
         bytes_of_fields,
     },
-    values::{older::FIELDS_LEVEL, operations::Operations},
+    values::operations::Operations,
 };
 
 /// The most fields that are recorded for one client. Beyond that, EXEC compares the versions of the
@@ -113,17 +113,11 @@ impl WatchedFields {
     }
 
     /// The conditions of EXEC. A key's recorded fields replace its version if all recorded fields
-    /// fit into `room` bytes, and the feature `level` allows it.
-    pub(crate) fn conditions(
-        &self,
-        watched: Vec<Compare>,
-        room: usize,
-        level: impl Fn() -> u32,
-    ) -> Vec<Compare> {
+    /// fit into `room` bytes.
+    pub(crate) fn conditions(&self, watched: Vec<Compare>, room: usize) -> Vec<Compare> {
         let FieldReads { keys, size } = &mut *self.0.lock();
-        let may_compare = || size.1 <= room && level() >= FIELDS_LEVEL;
         let condition = |one: Compare| {
-            let fields = keys.remove(&one.key).flatten().filter(|_| may_compare());
+            let fields = keys.remove(&one.key).flatten().filter(|_| size.1 <= room);
             match fields {
                 Some(fields) => Compare { key: one.key, test: Test::Fields(fields) },
                 None => one,
@@ -156,7 +150,7 @@ mod tests {
         for one in &watched {
             read.record(&one.key, Some(vec![("field".into(), Some(vec![0; bytes].into()))]));
         }
-        let conditions = read.conditions(watched.into(), room, || FIELDS_LEVEL);
+        let conditions = read.conditions(watched.into(), room);
         conditions.iter().map(|one| matches!(one.test, Test::Fields(_))).collect()
     }
 

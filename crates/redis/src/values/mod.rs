@@ -1,7 +1,6 @@
 //! Reads and writes values. Nothing here knows a node, a client or the table of commands.
 //!
-//! - `operations` has what a command asks of the service. `date` converts its absolute times, and
-//!   `older` adapts it to clusters with nodes of an older release.
+//! - `operations` has what a command asks of the service. `date` converts its absolute times.
 //! - Collections: `elements`, `scores`, and `combine` for unions and intersections.
 //! - Streams: `stream_entries`, `stream_metadata`, and `consumer_group` with its `pending` entries
 //!   and `group_reads`.
@@ -14,7 +13,6 @@ pub(super) mod decimal;
 pub(super) mod elements;
 pub(super) mod geohash;
 pub(super) mod group_reads;
-pub(super) mod older;
 pub(super) mod operations;
 pub(super) mod pattern;
 pub(super) mod pending;

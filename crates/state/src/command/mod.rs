@@ -158,7 +158,7 @@ pub struct LoggedAnswer {
     pub start: u64,
     /// The number that this node gave to the part.
     pub number: u64,
-    /// The answer. Release 0.5 leaves it empty above 16 KiB.
+    /// The answer.
     pub answer: Bytes,
 }
 

@@ -2,10 +2,7 @@
 //!
 //! A write of the *usual* size is within the fixed limits that every cluster and release accepts.
 //! So most writes are validated without a look at the state ([`Command::validate`]). Other writes
-//! are checked against the cluster's [`ValueLimit`]:
-//! - Below feature level 6, only large values and large transactions may exceed the usual size
-//!   ([`Command::validate_within`]).
-//! - From level 6, any write may use the whole limit ([`Command::validate_write`]).
+//! are checked against the cluster's [`ValueLimit`] ([`Command::validate_write`]).
 
 use crate::{
     Command, Elements, Longest, MAX_EDIT_ELEMENTS, MAX_HASH_FIELDS, MAX_TXN_OPERATIONS, Operation,
@@ -34,18 +31,7 @@ impl Command {
             || self.operation.longest().is_large()
     }
 
-    /// Checks the command for a cluster with this limit, below feature level 6.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`].
-    pub fn validate_within(&self, limit: ValueLimit) -> Result<()> {
-        if self.depends_on_value_limit() {
-            self.check_bytes(limit)?;
-        }
-        self.validate()
-    }
-
-    /// Checks the command for a cluster with this limit, from feature level 6.
+    /// Checks the command for a cluster with this limit.
     ///
     /// # Errors
     /// [`Error::Invalid`].

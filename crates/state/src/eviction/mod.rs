@@ -17,7 +17,6 @@ pub(crate) mod early_eviction;
 pub(crate) mod ghost;
 pub(crate) mod group;
 pub(crate) mod surcharge;
-pub(crate) mod victims;
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,6 @@
 //! The size of a value before it is written, for the tools that must know whether it fits.
 
-use super::{
-    PACKED_LEVEL,
-    usage::{Usage, allocated},
-};
+use super::usage::{Usage, allocated};
 use crate::{Fields, Summary, ValueType, map::Record};
 
 /// What decides how many bytes a value counts. The members of a collection must differ.
@@ -49,9 +46,9 @@ impl ValueSize {
     }
 
     /// The bytes that a key with this value counts towards the cap of its keyspace.
-    pub fn counted(&self, key: &[u8], feature_level: u32) -> u64 {
+    pub fn counted(&self, key: &[u8]) -> u64 {
         let usage = Usage::counted(key.len() + self.stored, self.elements);
-        usage.as_trees - if feature_level >= PACKED_LEVEL { usage.saved } else { 0 }
+        usage.as_trees - usage.saved
     }
 
     /// About the memory that the key really takes, with the allocator's rounding.

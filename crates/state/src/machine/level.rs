@@ -8,14 +8,26 @@ use crate::planted::{self, Bug};
 /// The highest feature level of this release.
 pub const FEATURE_LEVEL: u32 = 8;
 
+/// The lowest feature level at which a node serves applications: that of the previous release.
+const MIN_SERVING_LEVEL: u32 = 7;
+
 /// The first release of each level, from level 1 on.
 const RELEASES: [&str; FEATURE_LEVEL as usize] =
     ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
 /// The highest feature level that this process knows: [`FEATURE_LEVEL`], unless a test has it run
-/// as a later release.
+/// as another release.
 pub fn highest_level() -> u32 {
-    FEATURE_LEVEL + u32::from(planted::has(Bug::NextLevel))
+    match planted::has(Bug::EarlierLevel) {
+        true => MIN_SERVING_LEVEL - 1,
+        false => FEATURE_LEVEL + u32::from(planted::has(Bug::NextLevel)),
+    }
+}
+
+/// The lowest feature level at which this process serves applications. Only apply and the leader's
+/// own proposals must work below it.
+pub fn min_serving_level() -> u32 {
+    if planted::has(Bug::EarlierLevel) { 1 } else { MIN_SERVING_LEVEL }
 }
 
 /// The first release that knows this level. `None` if only later releases know it.
@@ -31,10 +43,11 @@ pub fn way_back(level: u32, highest: u32) -> Option<String> {
     }
     let release = first_release(level)
         .map_or("an earlier release".into(), |first| format!("release {first} or later"));
-    Some(format!(
-        "this cluster can still roll back to {release}; run `larder upgrade finish` to use all \
-         features of the new release instead"
-    ))
+    let advice = match level < MIN_SERVING_LEVEL && highest > MIN_SERVING_LEVEL {
+        true => "the new release serves no application until all members of all shards run it",
+        false => "run `larder upgrade finish` to use all features of the new release instead",
+    };
+    Some(format!("this cluster can still roll back to {release}; {advice}"))
 }
 
 #[cfg(test)]
@@ -55,6 +68,8 @@ mod tests {
         for part in ["release 0.1.0 or later;", "larder upgrade finish"] {
             assert!(said.contains(part), "{said}");
         }
+        assert!(way_back(7, 8).unwrap().contains("larder upgrade finish"));
+        assert!(way_back(6, 8).unwrap().contains("serves no application"));
         assert!(way_back(98, 99).unwrap().contains("an earlier release"));
     }
 }

@@ -211,7 +211,7 @@ impl OptimisticTxn {
     pub fn write(&mut self, mut operation: Operation) -> Result<Outcome> {
         operation.keys().try_for_each(|key| validate_key(key))?;
         self.view.value_limit.check(operation.longest())?;
-        resolve_deadlines(&mut operation, self.clock(), self.feature_level());
+        resolve_deadlines(&mut operation, self.clock(), self.view.feature_level);
         // The length of the stored string, if apply must copy it for this write; else 0.
         let length = match &operation {
             Operation::Overwrite { key, .. } => self.string_len(key),
@@ -403,11 +403,6 @@ impl OptimisticTxn {
     /// What apply must return for the writes so far. `None` below feature level 6.
     pub fn digest(&self) -> Option<ResultDigest> {
         (self.view.feature_level >= METERED_LEVEL).then_some(self.digest)
-    }
-
-    /// The feature level, which limits the operations that may be written.
-    pub fn feature_level(&self) -> u32 {
-        self.view.feature_level
     }
 
     /// The limit for new values.

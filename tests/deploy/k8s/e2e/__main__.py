@@ -146,10 +146,7 @@ def options() -> argparse.Namespace:
     for given in chosen.earlier_image:
         commit, _, image = given.partition("=")
         if commit not in (shards.EARLIER, spread.EARLIER) or not re.fullmatch(IMAGE, image):
-            parser.error(
-                f"--earlier-image {given}: write it as {shards.EARLIER}=NAME:TAG or "
-                f"{spread.EARLIER}=NAME:TAG"
-            )
+            parser.error(f"--earlier-image {given}: write it as {shards.EARLIER}=NAME:TAG")
         chosen.earlier_images[commit] = image
     names = [step.name for step in STEPS]
     wanted = [name for name in (chosen.only or "").split(",") if name]

@@ -1,4 +1,4 @@
-"""The life of an installation with shards, from the last release without them."""
+"""The life of an installation with shards, from the previous release."""
 
 import contextlib
 import json
@@ -20,8 +20,8 @@ from .steps import delete_pods
 from .watch import Direct, Pod
 
 REPOSITORY = Path(__file__).parents[4]
-# The commit of the last release without shards. tests/deploy/k8s/ci reads this line.
-EARLIER = "a3b6188"
+# The commit of the previous release. tests/deploy/k8s/ci reads this line.
+EARLIER = "a35446a3"
 KEYSPACE = str(DATABASE)
 # Six pods fit on four machines only if each shard has its own anti-affinity.
 SETTINGS = ["resources.limits.memory=512Mi", "antiAffinity=hard"]
@@ -161,7 +161,7 @@ class Mover:
         self.endpoint.channel.close()
 
 
-def install_earlier(run: Run, commit: str, token: str = "password") -> Fleet:
+def install_earlier(run: Run, commit: str) -> Fleet:
     """Installs an earlier release with its own chart, and starts the load."""
     folder = Path(run.undo.enter_context(tempfile.TemporaryDirectory()))
     archive = folder / "chart.tar"
@@ -169,7 +169,6 @@ def install_earlier(run: Run, commit: str, token: str = "password") -> Fleet:
     command("tar", "--extract", "--file", archive, "--directory", folder)
     repository, _, tag = run.options.earlier_images[commit].rpartition(":")
     fleet = run.prepare(run.values(*SETTINGS, f"image.repository={repository}", f"image.tag={tag}"))
-    fleet.endpoints.token = token
     earlier = Helm(run.options.helm, folder / "charts/larder", run.namespace)
     earlier.install(fleet.release, fleet.values)
     fleet.whole(3)
@@ -188,23 +187,13 @@ def grow(both: Installation) -> None:
             client.set(key, value)
     before = first.identities()
     both.upgrade("shards=2")
-    # Kubernetes replaces this pod last. It still has the labels of the earlier chart.
+    # Kubernetes replaces this pod last.
     if f"{first.name}-0" not in both.behind_the_service():
         raise Failed("the client Service has dropped the pods of the earlier release")
     both.replaced(first, before)
-
-    def says_why() -> bool:
-        done = both.kube.larder(f"{first.name}-0", "shards", check=False)
-        if "larder upgrade finish" not in done.stdout + done.stderr:
-            raise Failed(done.stdout + done.stderr)
-        return True
-
-    converges("`larder shards` to say why shard 1 waits", says_why, 60, every=1)
-    if any(ready(pod) for pod in both.kube.items("pods", "--selector", second.selector)):
-        raise Failed("a pod of shard 1 is ready before the upgrade is finished")
-    both.larder("upgrade", "finish")
     second.fault()
     second.whole(3)
+    both.larder("upgrade", "finish")
     # These writes go to shard 0, through the pods of shard 1.
     second.start_load()
     everyone = {pod.name for pod in both.pods()}
@@ -333,8 +322,7 @@ def shards(run: Run) -> None:
         raise Skipped(f"needs --earlier-image {EARLIER}=NAME:TAG")
     if len([node for node in run.kube.items("nodes") if ready(node)]) < 3:
         raise Skipped("needs three machines")
-    # The Secret of that release has no `password`.
-    both = Installation(run, install_earlier(run, EARLIER, token="token"))
+    both = Installation(run, install_earlier(run, EARLIER))
     for part in (
         grow,
         move_a_queue,

@@ -1,4 +1,4 @@
-"""The life of a spread keyspace, from the last release without them."""
+"""The life of a spread keyspace, from the previous release."""
 
 import hashlib
 import time
@@ -15,8 +15,8 @@ from .run import Run, step
 from .shards import SETTINGS, Installation, install_earlier
 from .watch import Pod
 
-# The commit of the last release without spread keyspaces. tests/deploy/k8s/ci reads this line.
-EARLIER = "6a37dd9"
+# The commit of the previous release. tests/deploy/k8s/ci reads this line.
+EARLIER = "a35446a3"
 KEYSPACE = "default"
 PARTITIONS = 256
 # Values of 8 KiB. Each partition gets some.
@@ -160,15 +160,11 @@ def partitions(listed: shard_pb2.ListShardsResponse) -> list[bytes]:
 
 
 def upgrade(whole: Spread) -> None:
-    """Nothing can be spread while a rollback is possible."""
     first = whole.fleets[0]
     before = first.identities()
     first.fault()
     whole.upgrade()
     whole.replaced(first, before)
-    done = whole.kube.larder(f"{first.name}-0", "keyspace", "spread", KEYSPACE, check=False)
-    if done.returncode == 0 or "larder upgrade finish" not in done.stderr:
-        raise Failed(f"spread before the upgrade is finished: {done.stdout} {done.stderr}")
     whole.larder("upgrade", "finish")
 
 

@@ -41,8 +41,8 @@ A declared keyspace that does not exist fails the check, and so does a stalled d
 Read replicas are listed, but fail no check. Neither does a warning about a keyspace's settings.
 
 --deep compares the contents of the members instead, read replicas included, and writes nothing.
-The exit code is 0 if all members of each shard are reachable and equal. Members of a release before
-0.6 cannot be compared. It needs the admin permission, and takes about as long as a snapshot.
+The exit code is 0 if all members of each shard are reachable and equal. It needs the admin
+permission, and takes about as long as a snapshot.
 
 Examples:
   larder check

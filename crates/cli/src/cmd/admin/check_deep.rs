@@ -157,9 +157,6 @@ fn judge(digests: &[(&str, Result<Digest, ClientError>)]) -> Verdict {
     for (name, digest) in digests {
         match digest {
             Ok(digest) => groups.entry((digest.index, digest.value)).or_default().push(*name),
-            Err(error) if error.code() == Code::Unimplemented => {
-                notes.push(format!("node {name} cannot be compared: its release has no digests"));
-            }
             Err(error) => {
                 has_failed = true;
                 notes.push(format!("node {name} has no digest: {error}"));

@@ -18,7 +18,8 @@ use crate::{
 #[command(after_help = "\
 After an upgrade, the cluster can roll back to the earlier release, and does not yet use features
 that the earlier release lacks. The rollback window ends with `larder upgrade finish`, or
-automatically after the nodes' --upgrade-hold. docs/upgrading.md describes an upgrade.
+automatically after the nodes' --upgrade-hold. With data of release 0.6 or earlier, a node serves no
+application until all members of all shards are upgraded. docs/upgrading.md describes an upgrade.
 
 Examples:
   larder upgrade status
@@ -56,10 +57,7 @@ pub(crate) async fn run(
             if let Some(early) = incomplete(&all) {
                 return Err(Failure::Input(early));
             }
-            // Release 0.1.0, which has nothing to finish, does not know the request.
-            if way_back(&all).is_some() || has_several_shards(&all) {
-                client.finish_upgrade().await?;
-            }
+            client.finish_upgrade().await?;
             if printer.is_json() {
                 return printer.json(&json!({ "finished": true }));
             }

@@ -129,11 +129,7 @@ pub(crate) async fn run(
         match sample {
             Ok(sample) => merged.add(sample),
             Err(error) => {
-                let why = match error.code() {
-                    Code::Unimplemented => "its release takes no samples".to_owned(),
-                    _ => error.to_string(),
-                };
-                printer.warn(&format!("the clients of node {name} are not counted: {why}"));
+                printer.warn(&format!("the clients of node {name} are not counted: {error}"));
                 merged.is_incomplete |= sizes && one.shard.is_some();
                 merged.unanswered.push(name);
             }

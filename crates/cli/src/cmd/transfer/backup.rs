@@ -302,23 +302,6 @@ fn with_gaps(head: &Head, mut result: Value) -> Value {
     result
 }
 
-/// Checks that the node has honored the requested scope. Releases before 0.5 ignore it.
-fn check_scope(head: &Head, scope: &BackupScope) -> Result<(), Failure> {
-    let is_kept = match scope {
-        BackupScope::WithoutShards(shards) => {
-            shards.iter().all(|one| head.without_shards.contains(one))
-        }
-        _ => head.of_node.is_some(),
-    };
-    is_kept.then_some(()).ok_or_else(|| {
-        Failure::Input(
-            "the node that made the backup runs a release before 0.5, which backs up only the \
-             whole cluster; upgrade it, or read its directory with --from-dir"
-                .into(),
-        )
-    })
-}
-
 fn describe(head: &Head, end: End) -> String {
     format!(
         "backed up {} ({}) as of revision {}",
@@ -336,7 +319,7 @@ async fn receive(
     target: &mut Target,
 ) -> Result<(Head, End), Failure> {
     let broken = |error: BackupError| Failure::Input(format!("the node sent no backup: {error}"));
-    let mut backup = client.backup_of(scope.clone()).await?;
+    let mut backup = client.backup_of(scope).await?;
     let (mut decoder, mut begun, mut keys) = (Decoder::default(), None, 0);
     let mut received: u64 = 0;
     while let Some(bytes) = backup.next().await? {
@@ -345,7 +328,6 @@ async fn receive(
         while let Some(part) = decoder.next_part().map_err(broken)? {
             match part {
                 BackupSection::Head(head) => {
-                    check_scope(&head, &scope)?;
                     let progress = Progress::new(printer, Unit::Keys, Some(head.keys), 0);
                     begun = Some((head, progress));
                 }

@@ -397,7 +397,7 @@ impl Bulk {
     async fn send(&mut self) -> Result<(), ClientError> {
         let Some(begin) = self.batch.begin else { return Ok(()) };
         self.wait_until(Self::may_send).await?;
-        if !self.room.spend_allowance(&self.batch.keys).await {
+        if !self.room.spend_allowance(&self.batch.keys) {
             // The keys may not fit. The cluster's usage is exact only while no write is in flight.
             self.await_answers().await?;
             let fits = self.room.admit(&self.batch.keys, self.options.replace).await?;

@@ -1,11 +1,9 @@
 //! How much a keyspace can take without an eviction, as the cluster reports it.
 
-use futures::future::select_ok;
-
 use crate::{
     client::{Client, ClientError, Keyspace, PlacedKeyspace, Policy},
     cmd::databases::{find_keyspace, shares_default_memory},
-    state::{DEFAULT_KEYSPACE_NAME, FEATURE_LEVEL, PartitionSet, ValueSize, partition},
+    state::{DEFAULT_KEYSPACE_NAME, PartitionSet, ValueSize, partition},
 };
 
 /// The max memory and the free memory of a keyspace at one moment. `Default` means no limit.
@@ -92,13 +90,13 @@ impl Capacity {
     ///
     /// # Errors
     /// The key's limit, and what to do.
-    pub(crate) fn check(&self, key: &[u8], size: ValueSize, level: u32) -> Result<(), String> {
+    pub(crate) fn check(&self, key: &[u8], size: ValueSize) -> Result<(), String> {
         let Some(Share { cap, .. }) = self.share(key) else { return Ok(()) };
         let (most, what) = match self.evicts && size.length().is_none() {
             true => (cap / 2, "the collection exceeds half of the max memory of an evicting"),
             false => (*cap, "the key exceeds the max memory of its"),
         };
-        if size.counted(key, level) <= most {
+        if size.counted(key) <= most {
             return Ok(());
         }
         Err(format!(
@@ -121,13 +119,4 @@ async fn placements(
     let shards = client.shards().await?.shards.into_iter();
     let of_name = |all: Vec<PlacedKeyspace>| all.into_iter().find(|one| one.name == *name);
     Ok(shards.filter_map(|shard| Some((shard.number, of_name(shard.keyspaces)?))).collect())
-}
-
-/// The cluster's feature level, which decides how the bytes of keys are counted. If no node
-/// replies, returns this release's level: the caller's next request then reports the error.
-pub(crate) async fn feature_level(client: &Client) -> u32 {
-    let endpoints = client.endpoints();
-    let answers = endpoints.iter().map(|endpoint| Box::pin(client.status(endpoint)));
-    let first = select_ok(answers).await;
-    first.map_or(FEATURE_LEVEL, |(status, _)| status.feature_level)
 }

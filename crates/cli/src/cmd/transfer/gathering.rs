@@ -202,7 +202,7 @@ impl Gathering {
 
     /// Reserves memory for the elements, and sends them in as many requests as they need.
     async fn write(&mut self, room: &mut Room, elements: Vec<Element>) -> Result<(), ClientError> {
-        let counted = room.counted(&self.key, self.size).await;
+        let counted = self.size.counted(&self.key);
         room.reserve(&self.key, counted - mem::replace(&mut self.reserved, counted)).await?;
         let (mut next, mut bytes) = (Vec::new(), 0);
         for element in elements {
@@ -239,7 +239,7 @@ impl Gathering {
         room: &mut Room,
         last: Option<Element>,
     ) -> Result<KeyOutcome, ClientError> {
-        let counted = room.counted(&self.target, self.size).await;
+        let counted = self.size.counted(&self.target);
         room.reserve(&self.key, counted.saturating_sub(self.reserved)).await?;
         self.check_element_count().await?;
         let begun = Instant::now();

@@ -51,11 +51,7 @@ use self::{
     target::Target,
     transfer::{Rules, Transfer},
 };
-use super::{
-    bulk::BulkOptions,
-    capacity::{Capacity, feature_level},
-    scan_parts::Scanner,
-};
+use super::{bulk::BulkOptions, capacity::Capacity, scan_parts::Scanner};
 use crate::{
     client::{Applied, Client, Limits},
     cmd::{
@@ -268,8 +264,7 @@ pub(crate) async fn run(
              {database}, or use --all"
         ));
     }
-    let (limits, feature_level) =
-        (limits(client, args.dry_run).await?, feature_level(client).await);
+    let limits = limits(client, args.dry_run).await?;
     let rules = Rules {
         is_comparison: args.verify,
         replace: args.replace || args.follow,
@@ -277,9 +272,8 @@ pub(crate) async fn run(
         follow: args.follow,
         is_of_all: args.all,
         value_limit: limits.as_ref().map_or(ValueLimit::MOST, value_limit),
-        feature_level,
     };
-    let forecast = limits.filter(|_| args.dry_run).map(|all| Forecast::new(all, feature_level));
+    let forecast = limits.filter(|_| args.dry_run).map(Forecast::new);
     let mut import =
         Import { scanner, guard, printer, args: &args, address, rules, left_out, forecast };
     let (mut failures, mut to_copy) = (Vec::new(), databases.clone());

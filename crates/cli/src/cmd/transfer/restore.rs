@@ -194,7 +194,7 @@ pub(crate) async fn run(
         targets,
         now,
         bulk: Bulk::new(scanner, options),
-        metadata: RestoredMetadata::new(client, &head).await,
+        metadata: RestoredMetadata::new(client, &head),
         expired: 0,
         skipped_bytes: 0,
         progress: InputProgress::new(printer, checkpoint, start),
@@ -266,13 +266,10 @@ fn targets(head: &Head, selected: &[Selected]) -> Result<Vec<Option<Arc<str>>>, 
 }
 
 /// The date by the cluster's clocks, in milliseconds since 1970. It comes from the head of a backup
-/// without keys. This host's clock counts only if the cluster's release cannot make backups, or the
-/// token is not an administrator's.
+/// without keys. This host's clock counts only if the token is not an administrator's.
 async fn cluster_date_ms(client: &Client) -> Result<i64, Failure> {
     let mut backup = match client.backup(true).await {
-        Err(ClientError::Refused(refusal))
-            if matches!(refusal.code, Code::Unimplemented | Code::PermissionDenied) =>
-        {
+        Err(ClientError::Refused(refusal)) if refusal.code == Code::PermissionDenied => {
             return Ok(SystemClock::new().wall().0);
         }
         backup => backup?,

@@ -6,17 +6,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{bulk::Bulk, bulk_key::empty_size, capacity::feature_level};
+use super::{bulk::Bulk, bulk_key::empty_size};
 use crate::{
     backup::{BackupKey, BackupValue, Head},
     client::{Client, ClientError, ElementsType},
-    state::{DEFAULT_KEYSPACE_NAME, EntryId, RESTORED_METADATA_LEVEL, ValueType},
+    state::{DEFAULT_KEYSPACE_NAME, EntryId, ValueType},
 };
 
 /// The stream metadata that a restore has met so far.
 pub(super) struct RestoredMetadata {
     client: Client,
-    level: u32,
     /// For each keyspace of the backup, the one whose max memory it had.
     owners: Vec<Arc<str>>,
     /// The counted bytes, by owner.
@@ -26,13 +25,17 @@ pub(super) struct RestoredMetadata {
 }
 
 impl RestoredMetadata {
-    pub(super) async fn new(client: &Client, head: &Head) -> Self {
+    pub(super) fn new(client: &Client, head: &Head) -> Self {
         let owners = head.keyspaces.iter().map(|keyspace| match keyspace.database {
             true => DEFAULT_KEYSPACE_NAME.into(),
             false => keyspace.name.as_str().into(),
         });
-        let (level, owners) = (feature_level(client).await, owners.collect());
-        Self { client: client.clone(), level, owners, bytes: BTreeMap::new(), announced: 0 }
+        Self {
+            client: client.clone(),
+            owners: owners.collect(),
+            bytes: BTreeMap::new(),
+            announced: 0,
+        }
     }
 
     /// Counts the metadata of a key in the backup's keyspace with this index. Call it before the
@@ -46,10 +49,9 @@ impl RestoredMetadata {
         key: &BackupKey,
         bulk: &mut Bulk,
     ) -> Result<(), ClientError> {
-        let owner = self.owners.get(keyspace).filter(|_| self.level >= RESTORED_METADATA_LEVEL);
-        let Some(owner) = owner else { return Ok(()) };
+        let Some(owner) = self.owners.get(keyspace) else { return Ok(()) };
         let bytes = self.bytes.entry(Arc::clone(owner)).or_default();
-        *bytes += metadata_bytes(key, self.level);
+        *bytes += metadata_bytes(key);
         if *bytes < self.announced {
             // Writes to the previous keyspace may still need its number.
             bulk.settle().await?;
@@ -64,7 +66,7 @@ impl RestoredMetadata {
 }
 
 /// How many more bytes a stream, or a part of one, counts because of its metadata.
-fn metadata_bytes(BackupKey { key, value, .. }: &BackupKey, level: u32) -> u64 {
+fn metadata_bytes(BackupKey { key, value, .. }: &BackupKey) -> u64 {
     let BackupValue::Elements { value_type: ValueType::Stream, elements, .. } = value else {
         return 0;
     };
@@ -77,6 +79,6 @@ fn metadata_bytes(BackupKey { key, value, .. }: &BackupKey, level: u32) -> u64 {
     }
     // A stream without entries exists only because of its metadata.
     let has_entries = elements.last().is_some_and(|(last, _)| EntryId::of(last) >= EntryId::MIN);
-    let without = if has_entries { entries.counted(key, level) } else { 0 };
-    all.counted(key, level).saturating_sub(without)
+    let without = if has_entries { entries.counted(key) } else { 0 };
+    all.counted(key).saturating_sub(without)
 }

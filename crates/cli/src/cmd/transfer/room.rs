@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::{
     bulk_key::{BulkKey, grown, size},
-    capacity::{Capacity, feature_level},
+    capacity::Capacity,
     scan_parts::Scanner,
 };
 use crate::{
@@ -33,8 +33,6 @@ pub(super) struct Room {
     scanner: Scanner,
     keyspace: Arc<str>,
     may_evict: bool,
-    /// The cluster's feature level, once it is known. It decides how bytes are counted.
-    level: Option<u32>,
     /// The cluster's last answer, less the writes that were admitted with that answer.
     capacity: Option<Capacity>,
     /// The bytes that may be sent before the cluster is asked again. This is only half of the free
@@ -52,7 +50,7 @@ impl Room {
     ) -> Self {
         let scanner = scanner.keyspace(keyspace);
         let (client, keyspace) = (client.keyspace(keyspace), Arc::clone(keyspace));
-        Self { client, scanner, keyspace, may_evict, level: None, capacity: None, allowance: 0 }
+        Self { client, scanner, keyspace, may_evict, capacity: None, allowance: 0 }
     }
 
     /// Makes the next write ask the cluster.
@@ -60,19 +58,13 @@ impl Room {
         self.allowance = 0;
     }
 
-    /// The bytes that a key counts in this cluster.
-    pub(super) async fn counted(&mut self, key: &[u8], size: ValueSize) -> u64 {
-        size.counted(key, self.level().await)
-    }
-
     /// Deducts these keys from the allowance. Returns false if it does not cover them: then
     /// [`Self::admit`] must decide.
-    pub(super) async fn spend_allowance(&mut self, keys: &[BulkKey]) -> bool {
+    pub(super) fn spend_allowance(&mut self, keys: &[BulkKey]) -> bool {
         if self.may_evict {
             return true;
         }
-        let level = self.level().await;
-        self.deduct(keys.iter().map(|one| size(&one.value).counted(&one.key, level)).sum())
+        self.deduct(keys.iter().map(|one| size(&one.value).counted(&one.key)).sum())
     }
 
     /// Asks the cluster, and returns for each key whether it fits after those before it. No write
@@ -82,8 +74,8 @@ impl Room {
         keys: &[BulkKey],
         replace: bool,
     ) -> Result<Vec<bool>, ClientError> {
-        let (level, mut capacity) = (self.level().await, self.fetch_capacity().await?);
-        let sizes = || keys.iter().map(|one| (&one.key, size(&one.value).counted(&one.key, level)));
+        let mut capacity = self.fetch_capacity().await?;
+        let sizes = || keys.iter().map(|one| (&one.key, size(&one.value).counted(&one.key)));
         // First assume that all keys are new. A keyspace that does not evict refuses keys itself.
         let mut if_new = capacity.clone();
         if !capacity.evicts || sizes().all(|(key, bytes)| if_new.take(key, bytes, 0)) {
@@ -94,7 +86,7 @@ impl Room {
         let (client, scanner) = (&self.client, &self.scanner);
         let freed = sizes().map(|(key, bytes)| async move {
             match replace {
-                true => stored_bytes(scanner, key, level).await,
+                true => stored_bytes(scanner, key).await,
                 // A key that keeps its value needs no memory.
                 false => exists(client, key).await.map(|exists| if exists { bytes } else { 0 }),
             }
@@ -127,11 +119,11 @@ impl Room {
         key: &Bytes,
         size: ValueSize,
     ) -> Result<bool, ClientError> {
-        let (level, mut capacity) = (self.level().await, self.fetch_capacity().await?);
-        let needed = size.counted(key, level);
+        let mut capacity = self.fetch_capacity().await?;
+        let needed = size.counted(key);
         self.forget();
         Ok(!capacity.take(key, needed, 0)
-            && capacity.take(key, needed, stored_bytes(&self.scanner, key, level).await?))
+            && capacity.take(key, needed, stored_bytes(&self.scanner, key).await?))
     }
 
     /// Why a key would not fit even if the keyspace were empty; `None` if it would.
@@ -140,11 +132,10 @@ impl Room {
         key: &[u8],
         size: ValueSize,
     ) -> Result<Option<String>, ClientError> {
-        let level = self.level().await;
         if self.capacity.is_none() {
             self.capacity = Some(self.fetch_capacity().await?);
         }
-        Ok(self.capacity.as_ref().and_then(|capacity| capacity.check(key, size, level).err()))
+        Ok(self.capacity.as_ref().and_then(|capacity| capacity.check(key, size).err()))
     }
 
     /// The error for a key that finds the keyspace full.
@@ -168,13 +159,6 @@ impl Room {
             leader: None,
             retry_after: None,
         }))
-    }
-
-    async fn level(&mut self) -> u32 {
-        match self.level {
-            Some(level) => level,
-            None => *self.level.insert(feature_level(&self.client).await),
-        }
     }
 
     /// Asks the cluster. A missing keyspace counts as unlimited, because the write reports it.
@@ -206,7 +190,7 @@ pub(super) async fn exists(client: &Client, key: &Bytes) -> Result<bool, ClientE
 }
 
 /// A lower bound of the counted bytes of a key's present value; 0 if it has none.
-async fn stored_bytes(scanner: &Scanner, key: &Bytes, level: u32) -> Result<u64, ClientError> {
+async fn stored_bytes(scanner: &Scanner, key: &Bytes) -> Result<u64, ClientError> {
     let (mut parts, mut total) = (scanner.parts_of(key), None);
     while let Some(part) = parts.next().await? {
         total = Some(match (total, &part.entry.value) {
@@ -214,5 +198,5 @@ async fn stored_bytes(scanner: &Scanner, key: &Bytes, level: u32) -> Result<u64,
             (_, value) => size(value),
         });
     }
-    Ok(total.map_or(0, |total| total.counted(key, level)))
+    Ok(total.map_or(0, |total| total.counted(key)))
 }

@@ -157,8 +157,8 @@ impl WorkQuota {
         Self { pool: Some(Arc::clone(pool)), ..Self::default() }
     }
 
-    /// Short work for another node, which has memory for a reply of `caller_bytes`. Nodes of
-    /// release 0.3 send 0, and take any reply.
+    /// Short work for another node, which has memory for a reply of `caller_bytes`. 0 means that
+    /// it takes any reply.
     pub fn for_caller(pool: &Arc<WorkPool>, caller_bytes: u64) -> Self {
         let caller_bytes = usize::try_from(caller_bytes).ok().filter(|bytes| *bytes > 0);
         Self { caller_bytes, ..Self::new(pool) }

@@ -4,8 +4,7 @@
 //! [kinds](FingerprintKind). Members report their latest ones in the replies to heartbeats.
 //!
 //! # Invariants
-//! - Only fingerprints of equal indexes are compared. A member that reports none, such as one of
-//!   release 0.5, never differs.
+//! - Only fingerprints of equal indexes are compared. A member that reports none never differs.
 //! - A difference lasts until the same kind of fingerprint is equal, the member is removed, or the
 //!   term ends. The next leader finds it again in the members' replies.
 
@@ -164,7 +163,7 @@ mod tests {
             leader.compare(1, member, hash, digest);
             leader.difference(1, member)
         };
-        assert_eq!(differs(1, (None, None)), None, "an earlier release");
+        assert_eq!(differs(1, (None, None)), None, "no report");
         assert_eq!(differs(1, (at(11, 11), at(20, 7))), None);
         assert_eq!(differs(1, (at(10, 0), at(19, 0))), None, "behind");
         assert_eq!(differs(1, (at(last + 1, 0), at(21, 0))), None, "ahead");

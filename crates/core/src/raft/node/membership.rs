@@ -32,7 +32,6 @@ use crate::{
     proto::raft as pb,
     raft::{
         convert,
-        error_texts::is_unknown_change,
         peers::{
             Peers,
             client::MemberClient,
@@ -284,13 +283,7 @@ pub async fn request_join(
     let me = peers.identity();
     let newcomer = Newcomer { raft_id: me.raft_id, name: me.name, incarnation: me.incarnation };
     let member = NodeRef { id: raft_id, name: name.into() };
-    let other = |error: Error| match error {
-        // Release 0.3 does not know the request of a read replica.
-        error if is_unknown_change(&error) => JoinError::Other(format!(
-            "{member} runs a release without read replicas; upgrade the cluster first"
-        )),
-        error => JoinError::Other(error.to_string()),
-    };
+    let other = |error: Error| JoinError::Other(error.to_string());
     let memory_limit_bytes = peers.local_node().memory_limit_bytes;
     let request = MembershipRequest::Join { newcomer, memory_limit_bytes };
     let client = MemberClient::new(peers, &member, None);

@@ -316,7 +316,7 @@ impl<'a> MemberClient<'a> {
             timeout_ms: millis_left(deadline),
         };
         let reply = self.call(TrafficClass::Control, &request, deadline).await?;
-        reply.map_err(|status| failed_change(self.to, &status))
+        reply.map_err(|status| self.unavailable(&status))
     }
 
     fn header(&self) -> Option<pb::PeerHeader> {
@@ -386,15 +386,6 @@ impl<'a> MemberClient<'a> {
 fn millis_left(deadline: Instant) -> u32 {
     let left = deadline.saturating_duration_since(Instant::now());
     u32::try_from(left.as_millis()).unwrap_or(u32::MAX)
-}
-
-/// The error of a failed request to change the membership.
-pub(crate) fn failed_change(member: &NodeRef, status: &Status) -> Error {
-    let why = format!("{member}: {}", status.message());
-    match status.code() {
-        Code::Unimplemented => Error::Unimplemented(why),
-        _ => Error::Unavailable(why),
-    }
 }
 
 /// The error that a failed forward proves: `Unavailable` if surely nothing was proposed, otherwise

@@ -7,8 +7,8 @@
 //! methods, in any order.
 //!
 //! # Invariants
-//! - A call takes the stream only once the other node has accepted that. Until then, and with a
-//!   release that does not know it there, it is a call of its own. So no call is ever sent twice.
+//! - A call takes the stream only once the other node has accepted that. Until then it is a call
+//!   of its own. So no call is ever sent twice.
 //! - The end of the stream fails its calls like a broken connection: they may have arrived.
 //! - A write that its sender gives up is cancelled, as a call of its own would be.
 //! - A large message, or one whose response may be large, is a call of its own. It would delay the
@@ -39,7 +39,7 @@ use crate::{
 
 /// The most unanswered calls on a stream. Further ones are calls of their own.
 pub(super) const MAX_CALLS: usize = 256;
-/// The header by which a node says that its stream takes writes.
+/// The header by which a node says that its stream takes writes. Release 0.7 looks for it.
 pub(crate) const TAKES_WRITES: &str = "larder-takes-writes";
 threshold! {
     /// The most bytes of a write on the stream.
@@ -105,7 +105,7 @@ enum CallStream {
 #[derive(Debug)]
 enum Phase {
     Opening,
-    Open { waiting: BTreeMap<u64, Reply>, takes_writes: bool },
+    Open { waiting: BTreeMap<u64, Reply> },
     Ended,
 }
 
@@ -166,8 +166,7 @@ impl Connection {
             CallStream::Begun { calls, next_id, phase } => {
                 match &mut *phase.lock() {
                     Phase::Opening => return Err(request),
-                    Phase::Open { takes_writes: false, .. } if Q::WRITES => return Err(request),
-                    Phase::Open { waiting, .. } => {
+                    Phase::Open { waiting } => {
                         let slot = calls.try_reserve().ok().filter(|_| waiting.len() < MAX_CALLS);
                         let Some(slot) = slot else { return Err(request) };
                         let (reply, response) = oneshot::channel();
@@ -193,7 +192,7 @@ impl Connection {
             let ended = receive(channel, requests, &shared).await.err();
             let why = ended.as_ref().map_or("the node has ended the stream", Status::message);
             let last = std::mem::replace(&mut *shared.lock(), Phase::Ended);
-            if let Phase::Open { waiting, .. } = last {
+            if let Phase::Open { waiting } = last {
                 waiting.into_values().for_each(|reply| drop(reply.send(Err(Status::unknown(why)))));
             }
         });
@@ -221,9 +220,8 @@ async fn receive(
     phase: &Mutex<Phase>,
 ) -> Result<(), Status> {
     let mut client = PeerClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    let (headers, mut results, _) = client.calls(ReceiverStream::new(requests)).await?.into_parts();
-    let takes_writes = headers.contains_key(TAKES_WRITES);
-    *phase.lock() = Phase::Open { waiting: BTreeMap::new(), takes_writes };
+    let mut results = client.calls(ReceiverStream::new(requests)).await?.into_inner();
+    *phase.lock() = Phase::Open { waiting: BTreeMap::new() };
     while let Some(result) = results.message().await? {
         let response = match result.response {
             Some(Response::Failure(pb::Failure { code, message, details })) => {
@@ -231,7 +229,7 @@ async fn receive(
             }
             response => response.ok_or_else(|| Status::internal("the response is empty")),
         };
-        if let Phase::Open { waiting, .. } = &mut *phase.lock() {
+        if let Phase::Open { waiting } = &mut *phase.lock() {
             // The caller may have given up.
             drop(waiting.remove(&result.id).map(|reply| reply.send(response)));
         }

@@ -11,13 +11,12 @@ use super::handshake::{NodeIdentity, is_member_name};
 use crate::{
     error::Result,
     proto::raft as pb,
-    raft::error_texts::UNKNOWN_CHANGE,
     store::{is_read_replica, raft_id},
 };
 
 /// The refusal of a change that only a later release knows.
 pub(crate) fn unknown_change() -> Status {
-    Status::unimplemented(UNKNOWN_CHANGE)
+    Status::unimplemented("the request names no change")
 }
 
 /// A node that asks to join the cluster.
@@ -38,7 +37,7 @@ pub enum MembershipRequest {
     Join {
         /// The node that asks.
         newcomer: Newcomer,
-        /// Its memory limit; 0 if it has none, or if a member of release 0.4 forwards the request.
+        /// Its memory limit; 0 if it has none.
         memory_limit_bytes: u64,
     },
     /// Removes a member that does not answer. Done once it is no member.
@@ -57,9 +56,6 @@ pub enum MembershipRequest {
         raft_id: u64,
     },
     /// Raises the feature level to that of the members' release. Done once it has risen.
-    ///
-    /// Release 0.1.0 does not know this request, so it goes only to a leader that supports a higher
-    /// level than the cluster has.
     FinishUpgrade,
 }
 
@@ -120,27 +116,4 @@ pub(crate) fn from_pb(
         C::Leave(raft_id) => MembershipRequest::Leave { raft_id },
         C::FinishUpgrade(_) => MembershipRequest::FinishUpgrade,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::{convert, error_texts::is_unknown_change, peers::client::failed_change};
-
-    #[test]
-    fn an_unknown_change_is_recognized_across_releases() {
-        let released_text = "the request names no change";
-        let leader = crate::error::NodeRef { id: 1, name: "0".into() };
-        // The error of a direct call, and of a call that a member has forwarded.
-        let errors = |status: Status| {
-            let error = failed_change(&leader, &status);
-            [convert::error_from_pb(convert::error_to_pb(&error), |_| None), error]
-        };
-        for error in errors(unknown_change()) {
-            assert!(is_unknown_change(&error) && error.to_string().contains(released_text));
-        }
-        assert!(errors(Status::unimplemented("any text")).iter().all(is_unknown_change));
-        assert!(errors(Status::invalid_argument(released_text)).iter().all(is_unknown_change));
-        assert!(!errors(Status::invalid_argument("any text")).iter().any(is_unknown_change));
-    }
 }

@@ -36,8 +36,7 @@ use crate::{
 pub enum WriteOutcome {
     /// It was applied, with this result.
     Applied(Applied),
-    /// It was a part of a transaction that was applied. The answer to its client is empty if a
-    /// leader of release 0.5 has left it out.
+    /// It was a part of a transaction that was applied, with the answer to its client.
     Answered(TxnResult),
     /// It has not taken effect, and never will.
     Never,

@@ -288,11 +288,6 @@ impl Access {
         self.current().is_closed()
     }
 
-    /// The role of all clients, if the node has no credentials.
-    pub fn only_role(&self) -> Option<&'static str> {
-        (!self.needs_token()).then_some(ANYONE)
-    }
-
     /// Authenticates a connection without a token: by its certificate, or else as an anonymous
     /// client.
     ///

@@ -30,8 +30,7 @@ use crate::{
     error::{Error, Result},
     observe::{Denial, Metrics},
     service::{
-        CHECKED_LEVEL, Cache, Consistency, Ctx, Permissions, ReplicaInfo, Router, TxnResult,
-        request::NO_KEYSPACE,
+        Cache, Consistency, Ctx, Permissions, ReplicaInfo, Router, TxnResult, request::NO_KEYSPACE,
     },
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Extent, Found, Query, Right, Touched,
@@ -188,10 +187,6 @@ impl Cache for Guard {
         caller: Option<WriteNumber>,
         ctx: Ctx,
     ) -> Result<TxnResult> {
-        if !self.allows_all(ctx) && self.replica().feature_level() < CHECKED_LEVEL {
-            let why = "the leader may run a release that checks no permissions";
-            return Err(Error::Unimplemented(why.into()));
-        }
         self.cache.run_on_leader(commands, caller, ctx).await
     }
 

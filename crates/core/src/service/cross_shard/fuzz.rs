@@ -16,7 +16,7 @@ use crate::{
     error::{Error, Rejection},
     fuzz::{Harness, chunk_bytes, join, pieces, take, within},
     proto::{
-        link::{self as pb, Call, Reply, call::Request, redis_command::Work, redis_step::Step},
+        link::{self as pb, Call, Reply, call::Request, redis_command::Work},
         parts::has_more_parts,
     },
     service::routing::{
@@ -103,11 +103,7 @@ fn calls() -> Vec<Vec<u8>> {
         reads: vec![get.clone(), Bytes::new(), get.clone(), get, Bytes::new()],
         ..Default::default()
     };
-    let script =
-        pb::RedisScript { text: key.clone(), keys: vec![key.clone()], ..Default::default() };
-    let steps = [Step::Command(words.clone()), Step::Script(script), Step::Reply(key.clone())];
-    let steps = steps.map(|step| pb::RedisStep { step: Some(step) }).into();
-    let work = Work::Transaction(pb::RedisTransaction { steps, ..Default::default() });
+    let work = Work::Between(words.clone());
     let requests = [
         Request::Write(key),
         Request::Read(read),

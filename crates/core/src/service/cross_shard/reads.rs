@@ -5,23 +5,22 @@
 //! metadata without the value), and `Claim` for the holder of a lock or a fill lease.
 //!
 //! In a call, an empty item of `reads` stands before and after the keys of an [`AtomicRead`] that
-//! has several. Nodes of release 0.4 and earlier cannot decode that item, and refuse the call.
+//! has several.
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
     admission::{WorkQuota, offload, quota},
-    error::{Error, Result},
+    error::Result,
     proto::link::{self as pb, call::Request},
     service::{
-        AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
-        MAX_ATOMIC_READ_BYTES, Overflow, Repeat, RequestBatch, ValuePart,
+        AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow,
+        Repeat, RequestBatch, ValuePart,
         atomic_read::KeyRead,
         consistency_of, freshness,
         operations::batch::Operations,
         queries::{GetLease, GetValues, TypedAnswer, Values},
-        read_too_large,
         request::{ReadScope, head},
         route,
         routing::{
@@ -31,7 +30,7 @@ use crate::{
         wrong_answer,
     },
     state::{
-        Applied, LeaseKind, MAX_BATCH_BYTES, MAX_QUERY_KEYS, Outcome, TxnOperation, Versioned,
+        Applied, LeaseKind, MAX_QUERY_KEYS, Outcome, TxnOperation, Versioned,
         codec::{decode_txn_operation, encode_applied, encode_txn_operation},
     },
     time::UnixMillis,
@@ -166,78 +165,10 @@ fn object_bytes(reads: &[&AtomicRead], done: &BatchResult) -> usize {
 impl Frontend {
     /// Reads keys on another shard; `None` if the keyspace has moved to this one. There are no
     /// results if `work` must wait for the memory that they need.
+    ///
+    /// It offers the memory that `work` has for the reply. If the owner replies only with
+    /// `needed_bytes`, it gets that memory and sends the reads again.
     pub(crate) async fn read_elsewhere(
-        &self,
-        shard: u32,
-        of: ReadScope<'_>,
-        reads: &[&AtomicRead],
-        ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
-        work: &mut WorkQuota,
-        ctx: Ctx,
-    ) -> Result<Option<BatchResult>> {
-        let begun = Instant::now();
-        let allowance = ValueAllowance { value_bytes, overflow };
-        match self.call_read(shard, of, reads, allowance, work, ctx).await {
-            // A read has this error only if a message cannot be decoded. With an atomic read of
-            // several keys, that means a node of release 0.4 or earlier.
-            Err(Error::OutcomeUnknown(_)) if reads.iter().any(|read| read.keys().len() > 1) => {
-                let (allowance, ctx) =
-                    (ValueAllowance { value_bytes, overflow }, ctx.remaining(begun));
-                Box::pin(self.read_from_release_0_4(shard, of, reads, allowance, work, ctx)).await
-            }
-            done => done,
-        }
-    }
-
-    /// The fallback for a node of release 0.4: asks for the keys as single reads, until the first
-    /// atomic read is complete. Such a node may defer any key, so a large read is no more atomic
-    /// than in that release.
-    async fn read_from_release_0_4(
-        &self,
-        shard: u32,
-        of: ReadScope<'_>,
-        reads: &[&AtomicRead],
-        ValueAllowance { value_bytes, overflow }: ValueAllowance<'_>,
-        work: &mut WorkQuota,
-        ctx: Ctx,
-    ) -> Result<Option<BatchResult>> {
-        let mut keys = Vec::new();
-        for read in reads {
-            keys.extend(read.keys().iter().cloned().map(AtomicRead::from));
-        }
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        let mut done = loop {
-            let next: Vec<_> = keys.iter().skip(found.len()).take(MAX_QUERY_KEYS).collect();
-            // Each call has the whole timeout, as in that release.
-            let mut call_bytes = MAX_BATCH_BYTES;
-            let allowance = ValueAllowance { value_bytes: &mut call_bytes, overflow };
-            let done = self.call_read(shard, of, &next, allowance, work, ctx).await?;
-            let Some(mut done) = done else { return Ok(None) };
-            if done.results.is_empty() {
-                work.want_most();
-                return Ok(Some(done));
-            }
-            bytes += done.memory_bytes();
-            if bytes > MAX_ATOMIC_READ_BYTES {
-                done.results = vec![Completed::failed(read_too_large())];
-                return Ok(Some(done));
-            }
-            found.append(&mut done.results);
-            if reads.first().is_none_or(|first| first.keys().len() <= found.len()) {
-                break done;
-            }
-        };
-        *value_bytes = value_bytes.saturating_sub(bytes);
-        let mut found = found.into_iter();
-        done.results.extend(reads.iter().map(|read| read.keys().len()).map_while(|count| {
-            (count <= found.len()).then(|| Completed::of_keys(found.by_ref().take(count).collect()))
-        }));
-        Ok(Some(done))
-    }
-
-    /// Sends the reads, and offers the memory that `work` has for the reply. If the owner replies
-    /// only with `needed_bytes`, gets that memory and sends the reads again.
-    async fn call_read(
         &self,
         shard: u32,
         ReadScope { keyspace, consistency }: ReadScope<'_>,

@@ -52,6 +52,14 @@ pub trait ClusterView: Administration + Messaging {
         false
     }
 
+    /// Checks that the feature level lets this node serve applications.
+    ///
+    /// # Errors
+    /// `Unavailable`, with what the level waits for.
+    fn check_level(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Whether this node lags by seconds while a quorum is caught up.
     fn is_lagging(&self) -> bool {
         false

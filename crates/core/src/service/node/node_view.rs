@@ -229,6 +229,10 @@ impl ClusterView for NodeView {
         })
     }
 
+    fn check_level(&self) -> Result<()> {
+        self.router.check_own_level()
+    }
+
     fn is_lagging(&self) -> bool {
         self.host.node().is_some_and(|node| node.lags_behind_quorum())
     }
@@ -259,6 +263,9 @@ impl ClusterView for NodeView {
             ReadinessCheck { name: "disk", failing: node.and_then(|node| left_behind(node)) },
             ReadinessCheck { name: "serving", failing: self.heartbeat.why_not_ready() },
         ];
+        if let failing @ Some(_) = self.router.why_gated() {
+            checks.push(ReadinessCheck { name: "level", failing });
+        }
         if self.router.are_several() {
             let failing = self.router.why_not_ready();
             checks.push(ReadinessCheck { name: "shards", failing });
@@ -402,25 +409,9 @@ impl Administration for NodeView {
 
     async fn finish_upgrade(&self, ctx: Ctx) -> Result<()> {
         let node = self.running()?;
-        let leader = node.live_leader().ok_or_else(no_leader)?;
-        let (level, own) = (node.state().read().feature_level(), highest_level());
-        let reported = self.peers.boots().capabilities(leader.id);
-        // Release 0.1.0 does not know the request. So another node gets it only if it has reported
-        // a higher level than the cluster's.
-        if leader.id == self.peers.local_node().raft_id
-            || reported.is_some_and(|reported| reported.feature_level > level)
-        {
-            let request = MembershipRequest::FinishUpgrade;
-            return node.change_membership(request, Instant::now() + ctx.timeout).await;
-        }
-        if own > level {
-            return Err(Error::Invalid(format!(
-                "the upgrade is not complete: install the new release on node {}, which leads, \
-                 then try again",
-                leader.name
-            )));
-        }
-        Ok(())
+        self.router.check_own_level()?;
+        node.live_leader().ok_or_else(no_leader)?;
+        node.change_membership(MembershipRequest::FinishUpgrade, Instant::now() + ctx.timeout).await
     }
 
     async fn retire(&self, name: &str, ctx: Ctx) -> Result<()> {

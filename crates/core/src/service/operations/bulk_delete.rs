@@ -28,10 +28,7 @@ use crate::{
         outcomes::{Accepted, SliceOutcome},
         request::{KeyspaceName, Write},
     },
-    state::{
-        Applied, Command, DEFAULT_KEYSPACE_NAME, DROP_REVISION_LEVEL, Operation, PartitionSet,
-        is_database,
-    },
+    state::{Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, PartitionSet, is_database},
     time::UnixMillis,
 };
 
@@ -108,8 +105,6 @@ impl Frontend {
                 (Some(router.first_owner(id)), Box::pin(router.next_revisions(id, ctx)).await)
             }
         };
-        // Below this level a drop takes no revision, so the event names none.
-        let first = first.filter(|_| self.all_have_level(keyspace, DROP_REVISION_LEVEL));
         let (operation, session) = (Operation::DropKeyspace, None);
         let write = Write { keyspace: keyspace.clone(), session, operation };
         let done = self.change_keyspace(write, ctx.remaining(begun)).await;

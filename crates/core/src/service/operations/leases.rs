@@ -19,7 +19,7 @@ use crate::{
         request::{KeyspaceName, Read, Write},
         response::accepted,
     },
-    state::{Applied, LeaseKind, METERED_LEVEL, Operation, SessionId, Versioned},
+    state::{Applied, LeaseKind, Operation, SessionId, Versioned},
     time::UnixMillis,
 };
 
@@ -153,17 +153,7 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<Applied> {
         let operation = Operation::KeepFill { key, token, ttl_ms };
-        let write = Write { keyspace: keyspace.clone(), session: None, operation };
-        match self.write(write, ctx).await {
-            // A shard of an earlier release cannot decode the operation.
-            Err(Error::Invalid(_)) if !self.all_have_level(&keyspace, METERED_LEVEL) => {
-                Err(Error::Unimplemented(format!(
-                    "KeepFill needs feature level {METERED_LEVEL}; once all nodes run this \
-                     release, run `larder upgrade finish`"
-                )))
-            }
-            written => accepted(written?.1),
-        }
+        accepted(self.write(Write { keyspace, session: None, operation }, ctx).await?.1)
     }
 
     fn longest_pause(&self, keyspace: u32, name: &[u8]) -> Duration {

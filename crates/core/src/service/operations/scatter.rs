@@ -324,7 +324,7 @@ impl Frontend {
             all = places.first_that_fit(pieces, (value_bytes, overflow))?;
             work.keeps_at_most(before + all.memory_bytes());
         }
-        // A node of release 0.4 defers even its first value if that exceeds its share.
+        // The first read runs alone if it did not fit, so that the group makes progress.
         if all.results.is_empty() && !work.must_wait() {
             let (first, ctx) = (reads.at(0..1), ctx.remaining(begun));
             let done = self.execute_whole(first, value_bytes, overflow, work, ctx).await;

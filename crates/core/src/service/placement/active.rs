@@ -91,7 +91,7 @@ impl PlacementDriver {
         self.check_voters(node, wanted).await?;
         if !is_in_use {
             // Only a check: all shards must serve, and must have finished their upgrade.
-            self.upgraded_reports(STEP_CTX).await?;
+            self.serving_reports(STEP_CTX).await?;
         }
         let cap = node.state().read().limits().cap;
         for shard in 1..wanted {

@@ -30,11 +30,14 @@ use crate::{
         response::accepted,
         routing::{
             learning::{POLL_INTERVAL, STEP_CTX, is_news},
-            reports::{REPORT_TIMEOUT, SHARDS_LEVEL},
+            reports::REPORT_TIMEOUT,
         },
     },
     state::{Command, Operation, ShardStep, ShardTable, codec::encode_command},
 };
+
+/// The feature level of [`Operation::SetShards`].
+const SHARDS_LEVEL: u32 = 3;
 
 impl PlacementDriver {
     /// Polls the other shards, and runs all tasks of placement. Never returns.
@@ -62,6 +65,7 @@ impl PlacementDriver {
         tokio::join!(
             follow,
             self.keep_addresses(),
+            self.router.open_level_gate(),
             self.router.keep_sessions(),
             self.move_keyspaces(&turn),
             self.move_partitions(&turn),
@@ -103,7 +107,7 @@ impl PlacementDriver {
             return Ok(());
         }
         if self.router.replica().feature_level() < SHARDS_LEVEL {
-            // Shard 0 serves alone until its upgrade is finished.
+            // The level gate waits for the configured shards, and needs no table.
             let why = "a member runs a release without shards";
             return if shard == 0 { Ok(()) } else { Err(Error::Unimplemented(why.into())) };
         }
@@ -168,14 +172,14 @@ impl PlacementDriver {
         if !is_current || !own.addresses().contains_key(&shard) {
             return Ok(());
         }
-        // Below the feature level of tombstones, this is the only sign of a replacement.
+        // A replacement from before feature level 5 has left no tombstone, only this sign.
         if own.is_disowned_by(&told) && !told.has_missed_a_replacement(&own) {
             self.router.fence();
         }
         if self.router.is_replaced() || !self.router.node()?.is_leader() {
             return Ok(());
         }
-        for step in steps_after(&own, told, self.router.replica().feature_level()) {
+        for step in steps_after(&own, told) {
             match &step {
                 ShardStep::Admit { .. } if planted::has(Bug::ReplacedReturns) => {}
                 ShardStep::Admit { cluster, replaces: Some(known), .. } => {
@@ -202,8 +206,8 @@ impl PlacementDriver {
 }
 
 /// The steps that this shard takes after it has received the table `told` of another shard. `own`
-/// must be older than `told`. `level` is this shard's feature level.
-fn steps_after(own: &ShardTable, told: ShardTable, level: u32) -> Vec<ShardStep> {
+/// must be older than `told`.
+fn steps_after(own: &ShardTable, told: ShardTable) -> Vec<ShardStep> {
     let (me, shard, cluster) = (own.shard(), told.shard(), told.cluster());
     if !own.accepts(&told) {
         return Vec::new();
@@ -215,7 +219,6 @@ fn steps_after(own: &ShardTable, told: ShardTable, level: u32) -> Vec<ShardStep>
     if own.is_disowned_by(&told) {
         return vec![ShardStep::Withdraw];
     }
-    let told = told.at_level(level);
     // Whether the other shard owns the keyspace or partition, and no longer moves it here.
     let is_given_up = |keyspace, partition| {
         let placement = told.placement_at(keyspace, partition);

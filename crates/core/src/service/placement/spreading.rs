@@ -17,7 +17,7 @@ use crate::{
         Ctx,
         routing::{keyspaces::own_bytes, reports::table_of},
     },
-    state::{MAX_SPREAD, Policy, SPREAD_LEVEL, ShardStep, ShardTable},
+    state::{MAX_SPREAD, Policy, ShardStep, ShardTable},
 };
 
 /// The pause before a step is tried again, because partition 0 moves.
@@ -55,7 +55,7 @@ impl PlacementDriver {
         // Count the spread keyspaces in all reports: only its owner knows that one is being
         // divided.
         let mut others = BTreeSet::new();
-        for report in self.upgraded_reports(ctx).await? {
+        for report in self.serving_reports(ctx).await? {
             others.extend(report.spread.iter().map(|one| one.id));
         }
         if !others.remove(&id) && others.len() >= MAX_SPREAD {
@@ -121,21 +121,10 @@ impl PlacementDriver {
         self.step_at_owner(id, step, ctx.remaining(begun)).await
     }
 
-    /// The reports of all shards. Fails unless each serves, and has the feature level for
-    /// spreading.
-    pub(super) async fn upgraded_reports(&self, ctx: Ctx) -> Result<Vec<Report>> {
+    /// The reports of all shards. Fails unless each serves.
+    pub(super) async fn serving_reports(&self, ctx: Ctx) -> Result<Vec<Report>> {
         let shards = 0..=self.router.numbers().into_iter().fold(0, u32::max);
-        let check = |shard| async move {
-            let report = self.serving_report(shard, ctx).await?;
-            if report.feature_level >= SPREAD_LEVEL {
-                return Ok(report);
-            }
-            Err(Error::Invalid(format!(
-                "shard {shard} can still roll back to a release without spread keyspaces and \
-                 drains; once all its nodes run this release, run `larder upgrade finish`"
-            )))
-        };
-        try_join_all(shards.map(check)).await
+        try_join_all(shards.map(|shard| self.serving_report(shard, ctx))).await
     }
 
     /// Commits a change of a keyspace's settings on the owner of partition 0, and waits until all

@@ -9,8 +9,8 @@
 //! ```
 //! A subscriber may be connected to any node of any shard, so each message goes to all of them,
 //! and a node without subscribers drops it. A plain message needs no log entry: nobody reads it
-//! later, and it would cost a sync on every node. Without a leader, or below feature level 7, the
-//! publisher's node sends it to all nodes itself.
+//! later, and it would cost a sync on every node. Without a leader, the publisher's node sends it
+//! to all nodes itself.
 //!
 //! # Invariants
 //! - A publisher gets its reply only once its messages have their place in the order. That is the
@@ -47,7 +47,6 @@ use crate::{
     error::{Error, NodeRef, Result},
     planted::{self, Bug},
     raft::{MessageCall, MessageId, PeerHost, Purpose, Tagged},
-    state::MESSAGES_LEVEL,
 };
 
 /// Delivers messages to the subscribers on this node.
@@ -91,11 +90,9 @@ impl PubSub {
         })
     }
 
-    /// The source of the messages in this shard's log. `None` during an upgrade to level 7.
+    /// The source of the messages in this shard's log. `None` until the node has joined.
     pub(super) fn log_source(&self) -> Option<u64> {
-        let has_level = self.host.node()?.state().read().feature_level() >= MESSAGES_LEVEL
-            && !(self.router.are_several() && self.router.knows_shard_below(MESSAGES_LEVEL));
-        self.shard().filter(|_| has_level && !planted::has(Bug::UnorderedMessages))
+        self.shard().filter(|_| !planted::has(Bug::UnorderedMessages))
     }
 
     /// A number for this shard's cluster. A recovered or restored cluster has another one.

@@ -1,6 +1,5 @@
 //! The [`Cache`](super::Cache) of a Raft node: local reads, and writes through the leader.
 
 pub(super) mod forwarding;
-mod release_0_5;
 pub(super) mod replicated;
 pub(super) mod staging;

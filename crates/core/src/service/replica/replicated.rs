@@ -13,9 +13,11 @@
 //! - **Lease reads** do the same, unless this node holds a read lease.
 //! - **Local reads** involve no other node. Without a leader, they hide the keys that have expired.
 //!   A new node refuses them until it has caught up once.
+//!
+//! Below [`min_serving_level`], all writes and all reads of keys are refused: see
+//! `routing::level_gate`.
 
 use std::{
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -32,7 +34,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{forwarding::Forwarder, release_0_5::ReturnedCopies};
+use super::forwarding::Forwarder;
 use crate::{
     admission::{ITEM_BYTES, offload},
     context::{POP_TIMEOUT, WriteDeadline},
@@ -44,10 +46,10 @@ use crate::{
     },
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
-        Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_BYTES,
-        MAX_TXN_OPERATIONS, METERED_LEVEL, Machine, Operation, Outcome, Query, ValueLimit,
-        WriteNumber,
+        Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS,
+        Machine, Operation, Outcome, Query, ValueLimit, WriteNumber,
         codec::{decode_command, encode_command},
+        min_serving_level,
     },
     time::UnixMillis,
 };
@@ -80,7 +82,6 @@ pub struct ReplicatedCache {
     forward_large: Forwarder<EncodedCommand>,
     /// Held during a large write, so that this node encodes and sends one at a time.
     turn_of_large: Mutex<()>,
-    pub(super) returned_copies: ReturnedCopies,
     /// For cheap transactions, and for expensive ones. A message is answered when its last
     /// transaction is.
     forward_txns: [Forwarder<NumberedTxn>; 2],
@@ -94,15 +95,15 @@ pub struct ReplicatedCache {
 }
 
 /// A command as it goes into the log.
-pub(crate) struct Encoded {
-    pub(crate) bytes: Bytes,
-    pub(crate) cost: Cost,
+struct Encoded {
+    bytes: Bytes,
+    cost: Cost,
     /// The most bytes that its answer may have.
-    pub(crate) answer_bytes: usize,
+    answer_bytes: usize,
     /// See [`Txn::is_optimistic`](crate::state::Txn::is_optimistic).
-    pub(crate) is_optimistic: bool,
+    is_optimistic: bool,
     /// See [`Ctx::in_order`].
-    pub(crate) is_in_order: bool,
+    is_in_order: bool,
 }
 
 /// The size of an answer without its values, in bytes. The limit on operations bounds the answers
@@ -133,7 +134,6 @@ impl ReplicatedCache {
             forward_in_order: Forwarder::start_in_order(node.clone()),
             forward_large: Forwarder::start(node.clone()),
             turn_of_large: Mutex::default(),
-            returned_copies: ReturnedCopies::default(),
             node,
             forward,
             forward_optimistic,
@@ -154,11 +154,7 @@ impl ReplicatedCache {
     }
 
     /// Proposes a command or forwards it to the leader, without a retry.
-    pub(crate) async fn write_once(
-        &self,
-        command: &Encoded,
-        deadline: WriteDeadline,
-    ) -> Result<Applied> {
+    async fn write_once(&self, command: &Encoded, deadline: WriteDeadline) -> Result<Applied> {
         self.check_quorum()?;
         if self.node.is_leader() {
             return self.node.propose(command.bytes.clone(), &command.cost, deadline).await;
@@ -260,27 +256,17 @@ impl ReplicatedCache {
         write: &mut OwnWrite,
         deadline: WriteDeadline,
     ) -> Result<TxnResult> {
-        let mut answer = pin!(self.run_once(transaction, deadline));
-        let (outcome_in_log, is_lost) = tokio::select! {
+        let outcome_in_log = tokio::select! {
             biased;
-            answer = &mut answer => match answer {
+            answer = self.run_once(transaction, deadline) => match answer {
                 Err(lost @ Error::OutcomeUnknown(_)) => {
-                    (self.outcome_in_log(write, deadline).await.ok_or(lost)?, true)
+                    self.outcome_in_log(write, deadline).await.ok_or(lost)?
                 }
                 answer => return answer,
             },
-            Some(outcome_in_log) = write.outcome_in_log() => (outcome_in_log, false),
+            Some(outcome_in_log) = write.outcome_in_log() => outcome_in_log,
         };
         match outcome_in_log {
-            // A leader of release 0.5 logs no answer above 16 KiB, so wait for its reply.
-            WriteOutcome::Answered(ran) if ran.answer.is_empty() => {
-                let answer = if is_lost { None } else { answer.await.ok() };
-                answer.ok_or_else(|| {
-                    let why = "it was applied, but the leader died before it replied, and the \
-                               reply is too large for the log";
-                    Error::OutcomeUnknown(why.into())
-                })
-            }
             WriteOutcome::Answered(ran) => Ok(ran),
             WriteOutcome::Never => Err(Error::NotLeader { leader: None }),
             WriteOutcome::Applied(_) => Err(wrong_outcome(None)),
@@ -409,6 +395,26 @@ impl ReplicatedCache {
         true
     }
 
+    /// Refuses a request while this node's state is below the lowest serving level.
+    fn check_level(&self) -> Result<()> {
+        if self.has_level(min_serving_level()) {
+            return Ok(());
+        }
+        why_below_level(&self.node).map_or(Ok(()), |why| Err(Error::Unavailable(why)))
+    }
+
+    /// The same for a write. A node that has not applied its cluster's first entries does not know
+    /// the level, so it catches up first.
+    async fn check_level_to_write(&self, ctx: Ctx) -> Result<()> {
+        if self.has_level(min_serving_level()) {
+            return Ok(());
+        }
+        self.check_level()?;
+        self.catch_up(false, Instant::now() + ctx.timeout).boxed().await?;
+        self.check_level()?;
+        self.has_level(min_serving_level()).then_some(()).ok_or(Rejection::NotOpen.into())
+    }
+
     /// Waits until no other large command is being sent, and memory is free for this one, which has
     /// `count` operations. Sending takes about as much memory as applying.
     async fn turn_to_send(
@@ -431,10 +437,7 @@ impl ReplicatedCache {
             return Ok(());
         }
         let limit = if ctx.puts_back { ValueLimit::MOST } else { self.value_limit() };
-        match self.has_level(METERED_LEVEL) {
-            true => command.validate_write(limit),
-            false => command.validate_within(limit),
-        }
+        command.validate_write(limit)
     }
 
     /// Refuses some commands that the state would reject, before they enter the log. Small commands
@@ -442,10 +445,6 @@ impl ReplicatedCache {
     fn check(&self, command: &Command, cost: &Cost) -> Result<()> {
         let needed = command.level();
         if !self.has_level(needed) {
-            if !self.node.state().read().is_open() {
-                // A new cluster is about to get its level.
-                return Err(Rejection::NotOpen.into());
-            }
             let level = self.level.load(Ordering::Relaxed);
             return Err(Error::Unimplemented(format!(
                 "the request needs feature level {needed}, and the cluster stays at {level} as \
@@ -486,6 +485,28 @@ impl ReplicatedCache {
         let error = if leads_no_more { Error::NotLeader { leader: None } } else { error };
         pause(deadline, error).await
     }
+}
+
+/// Why a node serves no application at the feature level of its state. `None` if it does, and
+/// before its cluster is open: a new cluster gets its level first.
+pub(crate) fn why_below_level(node: &Node) -> Option<String> {
+    let (machine, needed) = (node.state().read(), min_serving_level());
+    let level = machine.feature_level();
+    (machine.is_open() && level < needed).then(|| {
+        format!(
+            "this node has applied feature level {level}, and serves no application below level \
+             {needed}; the level rises once all members of all shards run this release, so upgrade \
+             them, and remove lost ones with `larder member retire`"
+        )
+    })
+}
+
+/// Whether operators need a query to inspect or back up a cluster that does not serve.
+fn is_administrative(query: &Query) -> bool {
+    matches!(
+        query,
+        Query::Limits | Query::Keyspaces | Query::Sessions | Query::Claims | Query::Everything
+    )
 }
 
 /// The deadline of a write, unless the earlier steps of its request have left too little time.
@@ -535,6 +556,7 @@ async fn pause(deadline: Instant, error: Error) -> Result<()> {
 #[async_trait]
 impl Cache for ReplicatedCache {
     async fn write(&self, mut command: Command, ctx: Ctx) -> Result<Applied> {
+        self.check_level_to_write(ctx).await?;
         self.validate(&command, ctx)?;
         let cost = self.node.cost_of(&command);
         self.check(&command, &cost)?;
@@ -546,10 +568,6 @@ impl Cache for ReplicatedCache {
                 Some(giving_way(&cost, turn).boxed().await?)
             }
             false => None,
-        };
-        let _guard = match self.has_level(METERED_LEVEL) {
-            true => None,
-            false => self.guard_release_0_5(&command, deadline.due).boxed().await?,
         };
         command = stage(self, command, ctx).await?;
         // Estimate the bytes of the answer. A transaction may read many keys, most of them small,
@@ -565,9 +583,9 @@ impl Cache for ReplicatedCache {
         // Only a write from another shard has a number already. It must stay within that term.
         let only_term = command.number.map(|caller| caller.term);
         loop {
-            let mut own = self.has_level(WriteNumber::LEVEL).then(|| self.node.begin_write());
-            command.number = own.as_ref().map(OwnWrite::number);
-            if only_term.is_some() && only_term != command.number.map(|own| own.term) {
+            let mut own = self.node.begin_write();
+            command.number = Some(own.number());
+            if only_term.is_some_and(|term| term != own.number().term) {
                 return Err(term_is_over());
             }
             let encoded = {
@@ -576,11 +594,7 @@ impl Cache for ReplicatedCache {
             };
             // Frees the key and value, which would otherwise be in memory twice during the write.
             drop(command);
-            let written = match &mut own {
-                Some(own) => self.write_numbered(&encoded, own, deadline).await,
-                None => self.write_once(&encoded, deadline).await,
-            };
-            match written {
+            match self.write_numbered(&encoded, &mut own, deadline).await {
                 // These errors mean that the write had no effect.
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
                     self.pause(deadline.begin_by, error).boxed().await?;
@@ -599,9 +613,7 @@ impl Cache for ReplicatedCache {
         caller: Option<WriteNumber>,
         ctx: Ctx,
     ) -> Result<TxnResult> {
-        if !self.has_level(LoggedAnswer::LEVEL) {
-            return Err(Error::Unimplemented("the cluster is being upgraded".into()));
-        }
+        self.check_level_to_write(ctx).await?;
         let deadline = deadline_to_commit(ctx)?;
         loop {
             let mut own = match caller {
@@ -624,12 +636,9 @@ impl Cache for ReplicatedCache {
     }
 
     async fn commit_batch(&self, mut round: Command, term: u64, ctx: Ctx) -> Result<Applied> {
+        self.check_level_to_write(ctx).await?;
         self.validate(&round, ctx)?;
         let deadline = deadline_to_commit(ctx)?;
-        let _guard = match self.has_level(METERED_LEVEL) {
-            true => None,
-            false => self.guard_release_0_5(&round, deadline.due).boxed().await?,
-        };
         round = stage(self, round, ctx).await?;
         let own = self.node.begin_write();
         if own.number().term != term {
@@ -646,6 +655,8 @@ impl Cache for ReplicatedCache {
     async fn read(&self, query: Query, consistency: Consistency, ctx: Ctx) -> Result<Answer> {
         query.validate()?;
         let deadline = Instant::now() + ctx.timeout;
+        let check_level = || if is_administrative(&query) { Ok(()) } else { self.check_level() };
+        check_level()?;
         let mut leased = None;
         match consistency {
             Consistency::Linearizable => self.catch_up(false, deadline).await?,
@@ -674,6 +685,8 @@ impl Cache for ReplicatedCache {
             })?;
             answer = self.state().read(&query);
         }
+        // The node may have applied the log of an earlier release meanwhile.
+        check_level()?;
         if matches!(consistency, Consistency::Local { .. }) && answer.may_be_overdue() {
             let clock = self.node.leader_view().local_clock(answer.clock);
             offload(answer.overdue_fields(clock) * ITEM_BYTES, || answer.hide_overdue(clock));
@@ -697,6 +710,9 @@ impl Cache for ReplicatedCache {
             let machine = self.state();
             (machine.last_applied(), machine.read(&query))
         };
+        if !is_administrative(&query) {
+            self.check_level()?;
+        }
         let index = self.read_index(false, deadline).await?;
         let was_current = applied.is_some_and(|applied| applied.index >= index);
         if was_current && !matches!(answer.found, Found::NoKeyspace | Found::Refused(_)) {

@@ -21,7 +21,7 @@ use crate::{
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
     service::Ctx,
-    state::{Command, Operation, ShardStep, ShardTable, TOMBSTONE_LEVEL},
+    state::{Command, Operation, ShardStep, ShardTable},
     time::UnixMillis,
 };
 
@@ -140,7 +140,7 @@ impl Router {
 
     /// Writes a contact to this shard's log. `None` if that fails or is not possible now.
     async fn commit_contact(&self, shard: u32, cluster: [u8; 16], at: Instant) -> Option<()> {
-        self.admitted(shard).filter(|_| self.replica().feature_level() >= TOMBSTONE_LEVEL)?;
+        self.admitted(shard)?;
         self.host.node()?.live_leader()?;
         let at = UnixMillis(self.settled_clock()?.0 - at.elapsed().as_millis() as i64);
         let command = Command::new(Operation::Step(ShardStep::Served { shard, cluster, at }));
@@ -179,7 +179,7 @@ pub(super) fn acknowledges_write(request: Option<&Request>) -> fn(&Bytes) -> boo
     match request {
         Some(Request::Write(_)) => |_| true,
         Some(Request::Outcome(_)) => |answer| !answer.is_empty(),
-        Some(Request::RunOnLeader(_) | Request::RunChecked(_)) => {
+        Some(Request::RunChecked(_)) => {
             |answer| decode::<pb::Ran>(answer.clone()).is_ok_and(|ran| ran.revision > 0)
         }
         Some(Request::Redis(_)) => {

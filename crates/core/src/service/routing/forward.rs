@@ -157,20 +157,18 @@ impl Router {
         Ok(place?)
     }
 
-    /// Has the leader of another shard run transactions. With `is_checked`, that leader must check
-    /// their permissions. `None` unless this node's table names another shard.
+    /// Has the leader of another shard run transactions. `None` unless this node's table names
+    /// another shard.
     pub(crate) async fn run_elsewhere(
         &self,
         keyspace: u32,
         partition: u8,
         commands: &Bytes,
-        is_checked: bool,
         ctx: Ctx,
     ) -> Result<Option<TxnResult>> {
         let needs = Needs::Partitions(keyspace, PartitionSet::of(partition));
         let Err(Rejection::Elsewhere { shard }) = self.serves(needs) else { return Ok(None) };
-        let request = if is_checked { Request::RunChecked } else { Request::RunOnLeader };
-        let request = request(commands.clone());
+        let request = Request::RunChecked(commands.clone());
         let pb::Ran { revision, answer } =
             decode(self.call(shard, &request, Repeat::Never, ctx).await?)?;
         Ok(Some(TxnResult { revision, answer }))

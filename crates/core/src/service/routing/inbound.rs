@@ -21,7 +21,7 @@ use crate::{
 
 /// The longest call: the largest write of any cluster, with room to spare.
 pub(crate) const MAX_CALL_BYTES: usize = 192 * 1024 * 1024;
-/// Every node takes a call of this size, also those of earlier releases.
+/// Every node takes a call of this size, whatever its memory limit is.
 pub(super) const USUAL_CALL_BYTES: usize = 32 * 1024 * 1024;
 /// The most parts (nested messages and list elements) of a call. A transaction with that many has
 /// up to half as many arguments.

@@ -108,7 +108,6 @@ impl Router {
 
     /// Merges another shard's table into this one, if it has anything new.
     pub(crate) async fn learn(&self, told: ShardTable, ctx: Ctx) -> Result<()> {
-        let told = told.at_level(self.replica().feature_level());
         if self.with_table(|own| is_news(own, &told)) == Some(true) {
             let begun = Instant::now();
             self.step(ShardStep::Learn(Box::new(told)), ctx).await?;

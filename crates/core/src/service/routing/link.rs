@@ -41,16 +41,16 @@ use crate::{
     error::Error,
     net::Connector,
     proto::link::{AskOutcome, Call, LogEnd, Reply, WriteNumber},
-    state::FEATURE_LEVEL,
+    state::highest_level,
 };
 
 /// The path of the stream.
 pub const LINK_PATH: &str = "/larder.link.v1/Link";
-/// The request header with the highest feature level of the caller. Release 0.4 has none.
+/// The request header with the highest feature level of the caller.
 pub(crate) const LEVEL_HEADER: &str = "larder-level";
-/// The response header with the node's cluster id, which may be empty. Release 0.4 has none.
+/// The response header with the node's cluster id, which may be empty.
 pub(crate) const CLUSTER_HEADER: &str = "larder-cluster";
-/// The response header with the node's first [`LogEnd`], from feature level 6.
+/// The response header with the node's first [`LogEnd`].
 pub(crate) const LOG_END_HEADER: &str = "larder-log-end";
 
 /// The silence after which the node gets a ping.
@@ -294,7 +294,7 @@ impl Link {
         let (shard, acknowledges) = (call.shard, acknowledges_write(call.request.as_ref()));
         drop(call);
         let answer = match timeout_at(end, reply).await {
-            Ok(Ok(Reply { failure: Some(failure), .. })) if wire::is_misdirected(&failure) => {
+            Ok(Ok(Reply { failure: Some(failure), .. })) if failure.misdirected => {
                 Err(Failed::Misdirected(failure.text))
             }
             Ok(Ok(reply)) => wire::result_of(reply).map_err(Failed::Refused),
@@ -351,17 +351,14 @@ impl Link {
             causes.last().map_or_else(|| error.to_string(), ToString::to_string)
         };
         let (open, mut channel) = (Arc::<OpenLink>::default(), self.channel.clone());
-        let request = hyper::Request::post(LINK_PATH).header(LEVEL_HEADER, FEATURE_LEVEL);
+        let request = hyper::Request::post(LINK_PATH).header(LEVEL_HEADER, highest_level());
         let request = request.body(Arc::clone(&open.outbox).body());
         let request = request.map_err(|error| error.to_string())?;
         poll_fn(|cx| channel.poll_ready(cx)).await.map_err(cause)?;
         let response = channel.call(request).await.map_err(cause)?;
         if let Some(refusal) = tonic::Status::from_header_map(response.headers()) {
             open.end();
-            return Err(match refusal.code() {
-                tonic::Code::Unimplemented => "its release has no shards; upgrade it".into(),
-                _ => refusal.message().to_owned(),
-            });
+            return Err(refusal.message().to_owned());
         }
         if let Some(header) = response.headers().get(CLUSTER_HEADER) {
             let Ok(id) = u128::from_str_radix(header.to_str().unwrap_or_default(), 16) else {

@@ -164,6 +164,7 @@ impl Router {
     /// # Errors
     /// `Unavailable` if this node knows none.
     pub fn channel(&self, shard: u32, is_narrow: bool) -> Result<Channel> {
+        self.check_level_of(shard)?;
         Ok(self.best_link(shard)?.0.stream_channel(is_narrow))
     }
 
@@ -188,6 +189,8 @@ impl Router {
         ctx: Ctx,
     ) -> Result<Bytes> {
         let (begun, budget, mut permit) = (Instant::now(), &self.links.replies, None);
+        self.check_own_level()?;
+        self.check_level_of(shard)?;
         let needs_quorum = needs_quorum(request);
         self.check_up(shard, needs_quorum).await?;
         loop {
@@ -253,8 +256,7 @@ impl Router {
         ctx: Ctx,
     ) -> Result<(Bytes, Arc<Link>)> {
         debug_assert!(
-            repeat == Repeat::Never
-                || !matches!(request, Request::RunOnLeader(_) | Request::RunChecked(_)),
+            repeat == Repeat::Never || !matches!(request, Request::RunChecked(_)),
             "a transaction may be sent again although it had an effect"
         );
         let pops = ctx.pops && repeat == Repeat::Never;

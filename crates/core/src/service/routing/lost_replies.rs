@@ -33,7 +33,7 @@ use crate::{
         Ctx,
         replica::replicated::{LOST_ANSWER, term_is_over},
     },
-    state::{METERED_LEVEL, WriteNumber, codec::encode_applied},
+    state::{WriteNumber, codec::encode_applied},
 };
 
 /// How often a member looks for an outcome, and a caller for a member.
@@ -73,9 +73,9 @@ pub(super) enum Recovered {
 }
 
 impl Router {
-    /// How far this node's log is, for the numbers of a caller. `None` below feature level 6.
+    /// How far this node's log is, for the numbers of a caller. `None` until the node runs.
     pub(crate) fn log_end(&self) -> Option<LogEnd> {
-        let node = self.host.node().filter(|_| self.replica().feature_level() >= METERED_LEVEL)?;
+        let node = self.host.node()?;
         Some(LogEnd { term: node.write_term(), applied: node.state().applied() })
     }
 

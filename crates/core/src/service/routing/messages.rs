@@ -59,6 +59,7 @@ impl Router {
             Some((*shard, self.links.to(*shard, &member.client_address)?))
         });
         let (shard, link) = found.ok_or_else(|| Error::Unavailable("it has no address".into()))?;
+        self.check_level_of(shard)?;
         let call = Call { node: Some(id), ..self.addressed(shard, request) };
         link.call(self, call, deadline).await.map_err(|failed| match failed {
             Failed::NotSent(why) | Failed::Lost(why) | Failed::Misdirected(why) => {

@@ -21,6 +21,7 @@
 //! | `keyspaces`, `databases` | the keyspaces of all shards; the databases, which no table lists |
 //! | `listings` | the keyspaces that each shard knew at one of its revisions |
 //! | `owners` | the owners of partitions, for clients of Redis Cluster |
+//! | `level_gate` | keeps applications away from data below the lowest serving feature level |
 //! | `fencing` | keeps requests away from a cluster that was replaced |
 //! | `takeover`, `contacts` | whether a recovered cluster may serve; the evidence against that |
 //! | `losses` | keyspaces that begin empty after a loss of data |
@@ -70,6 +71,7 @@ pub(super) mod frames;
 pub(super) mod inbound;
 pub(super) mod keyspaces;
 pub(super) mod learning;
+mod level_gate;
 pub(super) mod link;
 mod links;
 mod listings;

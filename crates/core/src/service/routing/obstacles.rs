@@ -41,24 +41,3 @@ pub(crate) const KEY_FOLLOWS: &str = "; the key is ";
 pub(crate) fn hide_key(why: &mut String) {
     why.truncate(why.find(KEY_FOLLOWS).unwrap_or(why.len()));
 }
-
-/// The reason of a stalled move for a node of this feature level. Before level 6, a node would show
-/// the key to every client.
-pub(super) fn at_level(why: &str, level: u32) -> String {
-    let mut why = why.to_owned();
-    if level < 6 {
-        hide_key(&mut why);
-    }
-    why
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_older_node_is_not_told_the_key_that_stalls_a_move() {
-        let why = format!("too large{KEY_FOLLOWS}\"secret\"");
-        assert_eq!([at_level(&why, 5), at_level(&why, 6)], ["too large", &why]);
-    }
-}

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    Router, keyspaces::draining_bytes, link::Repeat, obstacles::at_level, outages::Outage,
+    Router, keyspaces::draining_bytes, level_gate::is_upgraded, link::Repeat, outages::Outage,
     unreadable, wire::decode,
 };
 use crate::{
@@ -20,9 +20,9 @@ use crate::{
     observe::ReadCount,
     proto::link::{self as pb, Report, call::Request},
     raft::Node,
-    service::{Ctx, KeyspaceName, Member, ReadCounts},
+    service::{Ctx, KeyspaceName, Member, ReadCounts, replica::replicated::why_below_level},
     state::{
-        FEATURE_LEVEL, LimitsInfo, SPREAD_LEVEL, ShardTable, ValueLimit,
+        LimitsInfo, ShardTable, ValueLimit,
         codec::{decode_table, encode_table},
     },
     store::ClusterId,
@@ -32,8 +32,6 @@ use crate::{
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member that has not answered its leader for so long counts as down.
 const SILENT: Duration = Duration::from_secs(2);
-/// The feature level that has shards.
-pub(crate) const SHARDS_LEVEL: u32 = 3;
 
 /// The last report of another shard, and whether that shard is reachable.
 #[derive(Default)]
@@ -43,6 +41,8 @@ pub(crate) struct Heard {
     pub(crate) address: String,
     /// The last table that its majority has confirmed.
     pub(crate) table: Option<ShardTable>,
+    /// The feature level in the report that had this table.
+    pub(crate) confirmed_level: Option<u32>,
     /// Why the last request for a report got no answer; `None` if it got one.
     pub(crate) silence: Option<String>,
     /// Set while no quorum of it answers.
@@ -69,29 +69,6 @@ impl Router {
     /// This shard's report. With `is_confirmed`, the caller has caught up with a quorum, and the
     /// report includes the table.
     pub(crate) fn report(&self, is_confirmed: bool) -> Result<Report> {
-        self.report_at_level(is_confirmed, FEATURE_LEVEL)
-    }
-
-    /// Whether the other shards have reported this feature level. One that has not reported yet
-    /// counts only if it has a part of the keyspace, because a drained shard may be stopped.
-    pub(crate) fn others_have_level(&self, keyspace: &KeyspaceName, level: u32) -> bool {
-        let has_part = |shard| {
-            let id = self.id_of(keyspace);
-            id.is_none_or(|id| (0..=u8::MAX).any(|partition| self.owner_of(id, partition) == shard))
-        };
-        self.others().into_iter().all(|shard| {
-            let reported = self.heard.lock().get(&shard).map(|heard| heard.report.feature_level);
-            reported.map_or_else(|| !has_part(shard), |reported| reported >= level)
-        })
-    }
-
-    /// Whether another shard has reported a lower feature level. One that is down may have none.
-    pub(crate) fn knows_shard_below(&self, level: u32) -> bool {
-        self.heard.lock().values().any(|heard| (1..level).contains(&heard.report.feature_level))
-    }
-
-    /// The report for a node that can read this feature level.
-    pub(crate) fn report_at_level(&self, is_confirmed: bool, level: u32) -> Result<Report> {
         let is_confirmed = is_confirmed && !self.is_replaced();
         let node = self.node()?;
         let member = |member: Member| pb::Member {
@@ -118,6 +95,7 @@ impl Router {
         let waiting = self.obstacles.drain.lock().clone().unwrap_or_default();
         let missing_keyspaces = self.missing_keyspaces();
         let (contacts, recovery_age_ms) = (self.contacts(), self.recovery_age_ms());
+        let is_upgraded = is_upgraded(node);
         let machine = node.state().read();
         let own = machine.keyspaces().into_iter().map(|info| pb::Keyspace {
             id: info.id,
@@ -129,7 +107,7 @@ impl Router {
             bytes: info.bytes,
             evictions: info.evictions,
             expirations: info.expirations,
-            waiting: obstacles.get(&info.id).map(|it| at_level(&it.why, level)).unwrap_or_default(),
+            waiting: obstacles.get(&info.id).map(|it| it.why.clone()).unwrap_or_default(),
             is_stalled: obstacles.get(&info.id).is_some_and(|it| it.is_stalled),
             ..pb::Keyspace::default()
         });
@@ -145,7 +123,7 @@ impl Router {
         let is_own = |table: &ShardTable| Some(ClusterId(table.cluster())) == cluster;
         let table = machine.told().filter(|table| is_confirmed && is_own(table));
         Ok(Report {
-            table: table.map(|table| encode_table(&table.at_level(level))).unwrap_or_default(),
+            table: table.map(|table| encode_table(&table)).unwrap_or_default(),
             now_ms,
             revision: machine.revision(),
             members,
@@ -168,6 +146,7 @@ impl Router {
             recovery_age_ms,
             drain_evicts: self.drain_evicts,
             missing_keyspaces,
+            is_upgraded,
         })
     }
 
@@ -210,15 +189,10 @@ impl Router {
         if node.live_leader().is_none() {
             return Some("it has no leader; make sure that a majority of its nodes runs".into());
         }
-        let Some(table) = self.with_table(ShardTable::clone) else {
-            let is_held =
-                node.state().read().is_open() && self.replica().feature_level() < SHARDS_LEVEL;
-            return (is_held && self.are_several()).then(|| {
-                "it can still roll back to a release without shards; once all its nodes run this \
-                 release, run `larder upgrade finish`"
-                    .into()
-            });
-        };
+        if let Some(why) = why_below_level(node) {
+            return Some(why);
+        }
+        let table = self.with_table(ShardTable::clone)?;
         let Some(&other) = table.unheard().first() else { return self.why_removed() };
         let me = self.number;
         let heard = self.heard.lock();
@@ -313,6 +287,7 @@ impl Router {
         }
         let table = decode_table(table.clone()).map_err(unreadable)?;
         heard.table = Some(table.clone());
+        heard.confirmed_level = Some(heard.report.feature_level);
         Ok((table, heard.report.clone()))
     }
 
@@ -369,13 +344,9 @@ impl Router {
         Ok(Report { now_ms: node.clock_estimate().0, ..Report::default() })
     }
 
-    /// The replicated clock of another shard, in milliseconds. It asks only for the clock if it
-    /// can: a slow answer makes the offset uncertain, which prolongs the freeze of a move.
+    /// The replicated clock of another shard, in milliseconds. It asks only for the clock,
+    /// because a slow answer makes the offset uncertain, which prolongs the freeze of a move.
     async fn clock_of(&self, shard: u32, ctx: Ctx) -> Result<i64> {
-        let level = self.heard.lock().get(&shard).map_or(0, |heard| heard.report.feature_level);
-        if level < SPREAD_LEVEL {
-            return Ok(self.fresh_report(shard, ctx).await?.now_ms);
-        }
         self.check_up(shard, true).await?;
         let request = Request::Report(pb::AskReport { with_reads: false, only_clock: true });
         Ok(decode::<Report>(self.call(shard, &request, Repeat::Safe, ctx).await?)?.now_ms)
@@ -478,7 +449,6 @@ fn reported_limits(mut limits: LimitsInfo) -> Vec<u64> {
 pub(crate) fn limits_of(report: &Report) -> LimitsInfo {
     let (mut limits, mut reported) = (LimitsInfo::default(), report.limits.iter().copied());
     numbers_of(&mut limits).into_iter().zip(&mut reported).for_each(|(to, from)| *to = from);
-    // A node of release 0.4 does not report it.
     limits.value_limit = reported.next().map_or(ValueLimit::LEAST, ValueLimit::new);
     limits
 }

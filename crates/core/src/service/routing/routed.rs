@@ -51,11 +51,12 @@ impl Routed {
         Arc::new(Self { router, forwards: false })
     }
 
-    /// Prepares the check of where a request belongs: refuses it on a starting or fenced node, and
-    /// learns of a new keyspace. Before this node redirects another node, it catches up with its
-    /// leader.
+    /// Prepares the check of where a request belongs: refuses it on a starting, gated or fenced
+    /// node, and learns of a new keyspace. Before this node redirects another node, it catches up
+    /// with its leader.
     async fn locate(&self, needs: Needs<'_>, ctx: Ctx) -> Result<()> {
         self.router.node()?;
+        self.router.check_own_level()?;
         self.router.check_fence()?;
         self.router.hear_of(needs.keyspace(), ctx).await?;
         if !self.forwards && self.router.serves(needs).is_err_and(|why| is_misdirected(&why)) {

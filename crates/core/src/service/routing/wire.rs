@@ -9,7 +9,6 @@ use super::unreadable;
 use crate::{
     error::{Error, Result},
     proto::link::{Failure, Freshness, Reply},
-    raft::error_texts::{MISDIRECTED, says_misdirected},
     service::Consistency,
     state::{
         Applied, Outcome,
@@ -40,11 +39,7 @@ pub(crate) fn reply(id: u64, result: Result<Bytes>) -> Reply {
         Ok(answer) => return Reply { id, answer, ..Reply::default() },
         Err(error) => error,
     };
-    let mut failure = Failure {
-        reason: error.reason().to_owned(),
-        misdirected: Some(false),
-        ..Failure::default()
-    };
+    let mut failure = Failure { reason: error.reason().to_owned(), ..Failure::default() };
     match error {
         Error::Rejected(rejection) => {
             failure.rejection = encode_outcome(Outcome::Rejected(rejection))
@@ -73,17 +68,10 @@ pub(crate) fn reply(id: u64, result: Result<Bytes>) -> Reply {
 
 /// The refusal of a misdirected call. `owner` names this node's shard or installation.
 pub(crate) fn misdirected_reply(id: u64, owner: &str) -> Reply {
-    let text = format!("{MISDIRECTED} {owner}; correct the setting `shards`");
-    // A new reason would mean an unknown outcome to release 0.4.
+    let text = format!("the node belongs to {owner}; correct the setting `shards`");
     let refusal = reply(id, Err(Error::Unavailable(text)));
-    let failure = refusal.failure.map(|failure| Failure { misdirected: Some(true), ..failure });
+    let failure = refusal.failure.map(|failure| Failure { misdirected: true, ..failure });
     Reply { failure, ..refusal }
-}
-
-/// Whether the call has reached a node of another shard or installation.
-pub(super) fn is_misdirected(failure: &Failure) -> bool {
-    let by_text = || says_misdirected(&failure.reason, &failure.text);
-    failure.misdirected.unwrap_or_else(by_text)
 }
 
 /// What a reply says. All errors that concern only the called node become `Unavailable`.
@@ -142,17 +130,12 @@ mod tests {
     use crate::error::Rejection;
 
     #[test]
-    fn a_misdirected_call_is_recognized_across_releases() {
-        let released_text = "the node belongs to shard 2; correct the setting `shards`";
-        let (refusal, error) =
-            (misdirected_reply(1, "shard 2"), Error::Unavailable(released_text.into()));
-        assert_eq!(result_of(refusal.clone()), Err(error.clone()), "as release 0.4 reads it");
-        let failure = refusal.failure.unwrap();
-        assert!(is_misdirected(&Failure { text: "any text".into(), ..failure.clone() }));
-        assert!(!is_misdirected(&reply(1, Err(error)).failure.unwrap()));
-        let released = Failure { misdirected: None, ..failure };
-        assert!(is_misdirected(&released));
-        assert!(!is_misdirected(&Failure { text: "any text".into(), ..released }));
+    fn a_misdirected_call_is_marked_and_was_not_applied() {
+        let text = "the node belongs to shard 2; correct the setting `shards`";
+        let (refusal, error) = (misdirected_reply(1, "shard 2"), Error::Unavailable(text.into()));
+        assert_eq!(result_of(refusal.clone()), Err(error.clone()));
+        assert!(refusal.failure.unwrap().misdirected);
+        assert!(!reply(1, Err(error)).failure.unwrap().misdirected);
     }
 
     #[test]

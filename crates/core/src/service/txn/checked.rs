@@ -16,9 +16,9 @@ use crate::{
     error::{Error, Result},
     service::{MAX_ATOMIC_READ_BYTES, outcomes::typed},
     state::{
-        ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Extent, METERED_LEVEL,
-        Operation, OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType,
-        Versioned, View, Wanted,
+        ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Extent, Operation,
+        OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType, Versioned, View,
+        Wanted,
     },
 };
 
@@ -167,7 +167,7 @@ impl<'a> CheckedTxn<'a> {
             let take = Take { most_bytes: most.max(ANY_ELEMENT_ROOM) as u64, ..take.clone() };
             typed(txn.write(Operation::Take { key: key.clone(), value_type, take })?)
         };
-        if take.count <= 1 || self.feature_level() < METERED_LEVEL {
+        if take.count <= 1 {
             return within(self.txn, 0);
         }
         let wanted =
@@ -197,11 +197,6 @@ impl<'a> CheckedTxn<'a> {
             _ => 0,
         };
         visited + operation.payload_bytes() / STEP_BYTES
-    }
-
-    /// As [`OptimisticTxn::feature_level`].
-    pub fn feature_level(&self) -> u32 {
-        self.txn.feature_level()
     }
 
     /// As [`OptimisticTxn::value_limit`].

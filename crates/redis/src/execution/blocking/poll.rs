@@ -206,17 +206,13 @@ impl Client {
                 continue;
             }
             if MAX_GUARDED_KEYS.reached_if(index > MAX_GUARDED_KEYS.get()) {
-                match self.pop_solo(wait, take, ticket).await {
-                    // A shard of release 0.4 checks only the first keys.
-                    Err(Error::Unimplemented(_)) => {}
-                    popped => return popped,
-                }
+                return self.pop_solo(wait, take, ticket).await;
             }
             if found.value_type != wait.value_type {
                 return Err(Rejection::WrongType.into());
             }
             let mut guards = Guards::default();
-            for (key, head) in wait.keys[..index].iter().zip(&heads).take(MAX_GUARDED_KEYS.get()) {
+            for (key, head) in wait.keys[..index].iter().zip(&heads) {
                 guards.skip(key, head.as_ref(), wait.value_type);
             }
             let has_more = count_of(found) > older.saturating_add(wait.wants());

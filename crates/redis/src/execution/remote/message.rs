@@ -188,12 +188,12 @@ impl RemoteCommand {
 }
 
 /// The conditions of WATCH, as those of an empty transaction of the log.
-pub(super) fn encode_watched(watched: &[Compare]) -> Bytes {
+fn encode_watched(watched: &[Compare]) -> Bytes {
     let conditions = Operation::Txn(Txn { compares: watched.to_vec(), ..Txn::default() });
     encode_command(&Command::new(conditions))
 }
 
-pub(super) fn decode_watched(encoded: Bytes) -> Option<Vec<Compare>> {
+fn decode_watched(encoded: Bytes) -> Option<Vec<Compare>> {
     match decode_command(encoded).ok()?.operation {
         Operation::Txn(txn) => Some(txn.compares),
         _ => None,
@@ -207,24 +207,20 @@ pub(crate) fn unknown() -> Error {
     )
 }
 
-/// The feature level from which the leader checks [`RemoteCommands::libraries`].
-pub(crate) const LIBRARIES_LEVEL: u32 = 5;
-
 /// The whole message: consecutive commands of one client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RemoteCommands {
     /// Whether commands like these have taken long.
     pub(crate) is_expensive: bool,
     pub(crate) keyspace: KeyspaceName,
-    /// The name of the client's role. Nodes of release 0.3 do not send it.
-    pub(crate) role: Option<String>,
+    /// The name of the client's role.
+    pub(crate) role: String,
     pub(crate) version: Version,
     /// Whether the answer must name the keys that were written.
     pub(crate) names_written: bool,
     /// Whether the answer must list the commands that scripts have called, for MONITOR.
     pub(crate) is_monitored: bool,
-    /// The commands run only if the values with libraries still have these versions. A leader
-    /// below [`LIBRARIES_LEVEL`] would ignore that.
+    /// The commands run only if the values with libraries still have these versions.
     pub(crate) libraries: Vec<LibraryVersion>,
     pub(crate) commands: Vec<RemoteCommand>,
 }
@@ -241,7 +237,7 @@ impl RemoteCommands {
         let head = [
             flag(EXPENSIVE, self.is_expensive),
             keyspace,
-            self.role.as_ref().map(|role| (ROLE, role.as_bytes())),
+            Some((ROLE, self.role.as_bytes())),
             flag(IS_THREE, self.version == Version::Three),
             flag(NAMES_WRITTEN, self.names_written),
             flag(IS_MONITORED, self.is_monitored),
@@ -259,7 +255,7 @@ impl RemoteCommands {
                     let name = String::from_utf8(value.into()).ok()?;
                     found.keyspace = KeyspaceName::try_from(name).ok()?;
                 }
-                ROLE => found.role = String::from_utf8(value.into()).ok(),
+                ROLE => found.role = String::from_utf8(value.into()).ok()?,
                 EXPENSIVE => found.is_expensive = true,
                 IS_THREE => found.version = Version::Three,
                 NAMES_WRITTEN => found.names_written = true,
@@ -296,7 +292,7 @@ mod tests {
         let commands = RemoteCommands {
             is_expensive: true,
             keyspace: KeyspaceName::try_from("jobs".to_owned()).unwrap(),
-            role: Some("data".into()),
+            role: "data".into(),
             version: Version::Three,
             names_written: true,
             is_monitored: true,

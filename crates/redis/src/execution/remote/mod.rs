@@ -5,13 +5,12 @@
 //! leader `run`s them in a batch of the [service](crate::service).
 //!
 //! Long work falls back to the client's node. If another shard has the keyspace, the same message
-//! goes to a `proxy_session` for the client there. `release_0_3` has what only that release needs.
+//! goes to a `proxy_session` for the client there.
 //! A `survey` of a spread keyspace asks each shard for its partitions.
 
 pub(crate) mod message;
 pub(crate) mod proxy_session;
 pub(crate) mod queue;
-mod release_0_3;
 pub(crate) mod run;
 pub(crate) mod send;
 mod survey;

@@ -7,14 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{
-    message::{RemoteCommand, RemoteCommands, RemoteStep, encode_reply, unknown},
-    release_0_3,
-};
+use super::message::{RemoteCommand, RemoteCommands, RemoteStep, encode_reply, unknown};
 use crate::{
     admission::{Connection, ITEM_BYTES, WorkQuota, is_large, offload, run_with_restarts},
     commands::{databases::CrossDatabaseStep, table},
-    error::{Error, Rejection, Result},
+    error::Result,
     node::{Node, costs::CostClass, script_cache::Script},
     proto::link::{RedisAnswer, RedisCommand, redis_command::Work as Wanted},
     protocol::{
@@ -80,10 +77,6 @@ pub(crate) async fn run(
                 }
                 (command, _) => (Some(client.run_forwarded(command, work).await?), Vec::new()),
             }
-        }
-        Wanted::One(_) | Wanted::Transaction(_) => {
-            let command = release_0_3::decode(wanted).ok_or_else(unknown)?;
-            (Some(client.run_forwarded(command, work).await?), Vec::new())
         }
         Wanted::Wait(wait) => client.poll_for_remote_client(wait, work).await?,
         // One step of a command that uses two databases.
@@ -162,15 +155,10 @@ impl Client {
         class: CostClass,
         work: &mut WorkQuota,
     ) -> Result<Reply> {
-        let done = run_with_restarts!(
+        run_with_restarts!(
             work,
             self.transact(change, reach, class, work).await,
             self.wait_for_turn(work, None).await
-        );
-        match done {
-            // A node of release 0.5 cannot decode this rejection.
-            Err(error @ Error::Rejected(Rejection::WriteTooLarge { .. })) => Ok(error.into()),
-            done => done,
-        }
+        )
     }
 }

@@ -78,9 +78,7 @@ pub(crate) async fn run(
     for (index, NumberedTxn { number, commands, parents }) in messages.into_iter().enumerate() {
         let Some(commands) = RemoteCommands::decode(&commands) else { continue };
         let keyspace = commands.keyspace.clone();
-        // Release 0.3 names no role, and sends only commands of roles that may write everything.
-        let login = commands.role.as_ref().map(|name| node.access.login_as(name));
-        let role = login.map_or(Some(RoleId::NODE), |login| Some(login.ok()?.role));
+        let role = node.access.login_as(&commands.role).ok().map(|login| login.role);
         let mut is_outdated = false;
         if !commands.libraries.is_empty() {
             // A lease read is enough: the batch's commit in the message's term confirms the lease.
@@ -265,8 +263,7 @@ fn run_one(
     optimistic: &mut OptimisticTxn,
     now: UnixMillis,
 ) -> std::result::Result<Done, Refusal> {
-    // Without credentials there is only one role, whichever release the client's node runs.
-    let role = all.role.as_deref().or_else(|| node.access.only_role());
+    let role = all.role.as_str();
     let plan = match command {
         // If the arguments are invalid, the command falls back, and the client's node makes the
         // error.
@@ -290,7 +287,7 @@ fn run_one(
         let is_allowed = allows_all || node.access.allows(role_id, keyspace, [keys.clone()], right);
         is_allowed.then_some(()).ok_or_else(|| Error::PermissionDenied(String::new()))
     };
-    let mut caller = Caller::on_leader(now, &node.channels, role_id, role);
+    let mut caller = Caller::on_leader(now, &node.channels, role_id, Some(role));
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
     caller.script_calls = all.is_monitored.then(ScriptCalls::default);
     let mut checked = CheckedTxn::new(optimistic, &allow, &mut aborted);
@@ -326,7 +323,7 @@ impl RemoteCommand {
 fn step(
     node: &Node,
     step: &RemoteStep,
-    role: Option<&str>,
+    role: &str,
 ) -> std::result::Result<PreparedCommand, Refusal> {
     if let Some(step) = resolved_step(step) {
         return Ok(step);
@@ -335,7 +332,7 @@ fn step(
     let command = words.first().and_then(|name| table::find(name)).ok_or(Refusal::Fallback)?;
     command.check(words).map_err(|_| Refusal::Fallback)?;
     let Run::Script(_) = command.run_for(words) else { return Err(Refusal::Fallback) };
-    let role = || role.unwrap_or_default().to_owned();
+    let role = || role.to_owned();
     cached_script(&node.scripts, words, role)
         .map(PreparedCommand::Script)
         .map_err(|_| Refusal::NeedsText)

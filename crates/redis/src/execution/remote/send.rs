@@ -30,7 +30,6 @@ use tokio::time::Instant;
 
 use super::{
     message::{Origin, RemoteCommand, RemoteCommands, RemoteReplies, RemoteStep},
-    release_0_3,
     run::run_here,
 };
 use crate::{
@@ -166,7 +165,7 @@ impl Client {
         RemoteCommands {
             is_expensive: false,
             keyspace: self.keyspace.clone(),
-            role: Some(self.role_name()),
+            role: self.role_name(),
             version: self.version,
             names_written: self.wants_written_keys(),
             is_monitored: self.wants_script_calls(),
@@ -176,19 +175,14 @@ impl Client {
     }
 
     /// Sends a message to the leader's batch. Uses a batch of this node instead if the message has
-    /// a PUBLISH, or the leader cannot run it yet.
+    /// a PUBLISH, or the leader runs no Redis commands.
     async fn send(&self, partition: u8, message: RemoteCommands) -> Result<TxnResult> {
         let (frontend, ctx) = (&self.node.frontend, self.ctx());
         frontend.check_keyspace(&self.keyspace, ctx).await?;
         let caller = self.caller_number();
         if !message.commands.iter().any(RemoteCommand::publishes) {
-            // Whether the message needs a newer leader than one of release 0.3.
-            let is_checked = !message.commands.iter().all(release_0_3::leader_understands);
             let (keyspace, commands) = (&self.keyspace, message.encode());
-            match frontend
-                .run_on_leader(keyspace, partition, commands, caller, is_checked, ctx)
-                .await
-            {
+            match frontend.run_on_leader(keyspace, partition, commands, caller, ctx).await {
                 Err(Error::Unimplemented(_)) => {}
                 result => return result,
             }
@@ -243,15 +237,8 @@ impl Client {
                 }
             }
         }
-        let message = self.message(vec![command]);
-        let wanted = Wanted::Commands(message.encode());
-        let answer = match self.forward(owner, wanted, writes, work).await {
-            Err(Error::Unimplemented(_)) => {
-                let wanted = release_0_3::encode(&message.commands[0], self.version);
-                self.forward(owner, wanted, writes, work).await
-            }
-            answer => answer,
-        };
+        let wanted = Wanted::Commands(self.message(vec![command]).encode());
+        let answer = self.forward(owner, wanted, writes, work).await;
         Ok(answer?.map(|answer| Reply::Encoded(answer.reply)))
     }
 }

@@ -18,7 +18,6 @@ const SESSION_BYTES: u64 = 256 * 1024;
 /// Sums up the memory that the keys of all databases so far would take.
 pub(super) struct Forecast {
     limits: Limits,
-    feature_level: u32,
     /// The capacity of the current keyspace, to which `add` counts keys.
     capacity: Capacity,
     /// The counted bytes of all keys so far: by the keyspace whose max memory applies, then by
@@ -29,9 +28,9 @@ pub(super) struct Forecast {
 }
 
 impl Forecast {
-    pub(super) fn new(limits: Limits, feature_level: u32) -> Self {
+    pub(super) fn new(limits: Limits) -> Self {
         let (capacity, planned, usage) = Default::default();
-        Self { limits, feature_level, capacity, planned, usage }
+        Self { limits, capacity, planned, usage }
     }
 
     /// Makes this keyspace the current one. Returns the bytes that the earlier keys leave free
@@ -47,9 +46,9 @@ impl Forecast {
     /// # Errors
     /// Why the key would not fit even if the keyspace were empty.
     pub(super) fn add(&mut self, key: &[u8], size: ValueSize, expires: bool) -> Result<(), String> {
-        self.capacity.check(key, size, self.feature_level)?;
+        self.capacity.check(key, size)?;
         let Some(shard) = self.capacity.share(key).map(|share| share.shard) else { return Ok(()) };
-        let counted = size.counted(key, self.feature_level);
+        let counted = size.counted(key);
         let planned = self.planned.entry(self.capacity.owner.clone()).or_default();
         *planned.entry(shard).or_default() += counted;
         let usage = self.usage.entry(shard).or_default();
@@ -94,7 +93,7 @@ impl Forecast {
             session_bytes: self.limits.session_bytes + SESSION_BYTES,
             ..LimitsInfo::default()
         };
-        let usable = MemoryBudget::of(memory("limit")).usable(self.feature_level, &usage);
+        let usable = MemoryBudget::of(memory("limit")).usable(&usage);
         share.free.saturating_sub(self.limits.effective_cap_bytes.saturating_sub(usable))
     }
 }

@@ -63,8 +63,6 @@ pub(super) struct Rules {
     pub(super) is_of_all: bool,
     /// The cluster's limit for values.
     pub(super) value_limit: ValueLimit,
-    /// The cluster's feature level, which decides how keys are counted.
-    pub(super) feature_level: u32,
 }
 
 /// Why a key is compared.
@@ -303,7 +301,7 @@ impl Transfer<'_> {
     pub(super) fn count_size(&mut self, key: &[u8], size: ValueSize, expires: bool) {
         match self.forecast.as_mut().map(|all| all.add(key, size, expires)) {
             Some(Err(why)) => self.report.unfit.entry(Unfit::Refused(why)).or_default().add(key),
-            _ => self.report.fits(size.counted(key, self.rules.feature_level)),
+            _ => self.report.fits(size.counted(key)),
         }
     }
 

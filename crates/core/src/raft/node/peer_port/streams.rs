@@ -79,8 +79,7 @@ pub(crate) async fn append(
                 return std::future::ready(None);
             }
             view.record_report(&report);
-            // The heartbeats of release 0.4 have only the round trip.
-            if let Some(caught_up) = frame.quorum_caught_up.or(frame.round_trip_us.map(|_| false)) {
+            if let Some(caught_up) = frame.quorum_caught_up {
                 leader_stream.0.quorum_caught_up.store(caught_up, Ordering::Relaxed);
             }
             if let Some(micros) = frame.round_trip_us {
