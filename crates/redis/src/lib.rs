@@ -17,9 +17,9 @@
 //! | `protocol` | requests, replies and errors |
 //!
 //! # Flow
-//! 1. `server` opens the port. [`net`](crate::net) accepts connections.
+//! 1. `server` opens the port. [`net`] accepts connections.
 //! 2. `connection` reads a request, and finds its command in `commands::table`.
-//! 3. The command returns a plan. Most plans are operations of the [`service`](crate::service).
+//! 3. The command returns a plan. Most plans are operations of the [`service`].
 //! 4. `connection::pipeline` executes neighbouring operations together. A read-modify-write goes to
 //!    the leader through `execution::remote`, or runs solo in `session::solo`.
 //! 5. `connection` writes the replies in the order of the requests.

@@ -27,7 +27,7 @@ pub(crate) const KEYSPACE: NodeKeyspace = NodeKeyspace {
     policy: Policy::NoEviction,
 };
 
-/// The name, the owner and the code of each library in a value of [`KEYSPACE`].
+/// The name, the owner and the code of each library in a stored value.
 pub fn libraries_in(value: &[u8]) -> Vec<(String, Option<String>, Bytes)> {
     let all = library::decode(&Bytes::copy_from_slice(value)).into_iter();
     all.map(|library| (library.name.clone(), library.owner.clone(), library.code.clone())).collect()

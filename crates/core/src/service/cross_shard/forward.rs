@@ -50,7 +50,7 @@ impl Frontend {
     /// fails if `work` must wait for that memory.
     ///
     /// # Errors
-    /// As [`Self::forward`].
+    /// That of the shard, or [`Rejection::Elsewhere`] if this frontend does not forward.
     pub async fn call_proxy_session(
         &self,
         Owner(shard): Owner,

@@ -18,7 +18,7 @@ pub struct Relay<A> {
     stream: RemoteStream<A>,
 }
 
-/// What came of an attempt to open a [`Relay`].
+/// What came of an attempt to open a relay.
 pub enum RelayAttempt<A> {
     /// The owner has accepted the request.
     Opened(Relay<A>),
@@ -28,7 +28,7 @@ pub enum RelayAttempt<A> {
     Retry,
 }
 
-/// Why a [`Relay`] has failed.
+/// Why a relay has failed.
 pub enum RelayError {
     /// The owner has ended the stream with this status, which is meant for the client.
     Ended(Status),
