@@ -20,7 +20,7 @@ concurrency:
 env:
   # Pinned, because each release of clippy has new lints.
   RUST_VERSION: "1.100"
-  KIND_VERSION: v0.29.0
+  KIND_VERSION: v0.34.0
 
 jobs:
   test:
