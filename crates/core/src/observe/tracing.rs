@@ -111,7 +111,9 @@ pub fn parse_level(level: &str) -> Result<Targets> {
     if level.trim().is_empty() {
         return Err(invalid("it is empty".to_owned()));
     }
-    let directives: Vec<&str> = level.split(',').map(str::trim).collect();
+    let mut directives: Vec<&str> = level.split(',').map(str::trim).collect();
+    // Two modules can stand for one crate. The narrower one must come later, to win.
+    directives.sort_by_key(|directive| directive.find('='));
     for directive in &directives {
         // The parser would read an unknown bare word as a target to log in full. It is surely a
         // typo.
@@ -319,6 +321,8 @@ mod tests {
             assert!(level.would_enable("larder_redis::node::clients", &Level::INFO), "{module}");
             assert!(!level.would_enable("larder_core::raft", &Level::INFO), "{module}");
         }
+        let level = parse_level("larder::api::redis=info,larder::api=off").unwrap();
+        assert!(level.would_enable("larder_redis::node", &Level::INFO));
         let level = parse_level("off,larder::observe=info").unwrap();
         assert!(level.would_enable(module_path!(), &Level::INFO));
     }
