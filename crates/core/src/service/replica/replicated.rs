@@ -496,7 +496,8 @@ pub(crate) fn why_below_level(node: &Node) -> Option<String> {
         format!(
             "this node has applied feature level {level}, and serves no application below level \
              {needed}; the level rises once all members of all shards run this release, so upgrade \
-             them, and remove lost ones with `larder member retire`"
+             them, and remove lost ones with `larder member retire`, or with `larder recover` if \
+             they are the majority"
         )
     })
 }
