@@ -169,7 +169,7 @@ impl Source {
         let first = self.within_crate()?.components().next()?.as_os_str().to_str()?;
         let name = first.strip_suffix(".rs").unwrap_or(first);
         match self.whole_crate() {
-            _ if self.path.starts_with(REDIS) => Some("api".to_owned()),
+            _ if self.path.starts_with(REDIS) => (name != "lib").then(|| "api".to_owned()),
             Some(whole) if !stands_apart(whole, name) => Some(whole.to_owned()),
             _ => (name != "lib").then(|| name.to_owned()),
         }
