@@ -158,6 +158,9 @@ class Lane:
         *lines, self.unread = (self.unread + self.reports.read()).split("\n")
         for data in map(json.loads, lines):
             report = self.config.hook.pytest_report_from_serializable(config=self.config, data=data)
+            if isinstance(report.longrepr, list):
+                # The reason of a skip. JSON has no tuples, and pytest's verbose output needs one.
+                report.longrepr = tuple(report.longrepr)
             if report.when == "teardown":
                 del self.pending[report.nodeid]
             yield report
