@@ -406,13 +406,15 @@ impl ReplicatedCache {
     /// The same for a write. A node that has not applied its cluster's first entries does not know
     /// the level, so it catches up first.
     async fn check_level_to_write(&self, ctx: Ctx) -> Result<()> {
-        if self.has_level(min_serving_level()) {
+        // Every write has a number, also if a test has lowered the serving level.
+        let needed = min_serving_level().max(WriteNumber::LEVEL);
+        if self.has_level(needed) {
             return Ok(());
         }
         self.check_level()?;
         self.catch_up(false, Instant::now() + ctx.timeout).boxed().await?;
         self.check_level()?;
-        self.has_level(min_serving_level()).then_some(()).ok_or(Rejection::NotOpen.into())
+        self.has_level(needed).then_some(()).ok_or(Rejection::NotOpen.into())
     }
 
     /// Waits until no other large command is being sent, and memory is free for this one, which has

@@ -80,7 +80,7 @@ impl Router {
                 Some((_, Some(_))) if is_drained => return None,
                 Some((_, Some(_))) | None => "unreachable",
                 Some((report, None)) if report.is_upgraded => return None,
-                Some((_, None)) => "not all members run this release",
+                Some((_, None)) => "not all members run this release, or no leader answers",
             };
             Some(format!("shard {shard} ({why})"))
         };
