@@ -464,8 +464,10 @@ async fn pipeline_errors_are_counted_and_a_broken_stream_is_reopened() {
 async fn the_leader_is_found_through_a_follower_and_past_a_dead_endpoint() {
     let cluster = Cluster::start(2, 0).await;
     let [leader, follower] = [0, 1].map(|node| cluster.nodes[node].address.to_string());
-    // The address of a closed listener, where no process answers.
-    let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    // A socket that does not listen refuses connections, and keeps its port from other tests.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let dead = socket.local_addr().unwrap().to_string();
     let connected = connect(&larder(vec![dead, follower])).await.unwrap();
     assert!(connected.target.contains(&leader), "{}", connected.target);
     let options = options(workload(WorkloadKind::Set), Pacing::Closed);
