@@ -311,17 +311,22 @@ impl Relay {
             return self.pipeline(path, metadata, messages).await;
         }
         let message = messages.message().await?.unwrap_or_default();
+        // The server behind the relay has no placement, so the relay lists the only shard.
+        if method == "ListShards" {
+            let path = PathAndQuery::from_static("/larder.v1.Cluster/Members");
+            let answers = self.ask(path, metadata, stream::once(ready(Bytes::new()))).await?;
+            let listed = answers.map_ok(|answer| {
+                let members = pb::MembersResponse::decode(answer).unwrap().members;
+                let shards = vec![pb::Shard { answers: true, members, ..Default::default() }];
+                pb::ListShardsResponse { shards, ..Default::default() }.encode_to_vec().into()
+            });
+            return Ok(listed.boxed());
+        }
         let asked = self.ask(path, metadata, stream::once(ready(message)));
         match &method[..] {
             // In a message without fields, `ready` is false.
             "Status" if self.is_isolated.load(Ordering::SeqCst) => {
                 Ok(stream::once(ready(Ok(Bytes::new()))).boxed())
-            }
-            // The server behind the relay has no placement, so the relay lists the only shard.
-            "ListShards" => {
-                let shards = vec![pb::Shard { answers: true, ..Default::default() }];
-                let listed = pb::ListShardsResponse { shards, ..Default::default() };
-                Ok(stream::once(ready(Ok(listed.encode_to_vec().into()))).boxed())
             }
             // The client sends these on its own account, so tests cannot tell when.
             "Members" | "Status" | "OpenSession" | "CloseSession" => asked.await,
