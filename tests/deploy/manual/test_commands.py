@@ -37,7 +37,7 @@ ELSEWHERE = {
     r"helm |(sed .* )?kubectl |ssh -L": "chart and k8s",
     r"docker ": "image",
     r"sudo |systemctl ": "packages",
-    r'(\w+=(\w+|"[^"]*") +)?(cargo |tests/|benches/)': "the test run itself",
+    r'(\w+=(\w+|"[^"]*") +)?(cargo |\.ci/|tests/|benches/)': "the test run itself",
     r"alias larder|larder dev|larder serve .* \.\.\.": "the nodes of this test",
 }
 #: Lines that another test reads from this page, and runs.
