@@ -80,7 +80,9 @@ async fn the_slow_log_has_slow_commands_but_no_waits_and_no_credentials() {
     let mut client = Client::new(&server).await;
     client.ask("CONFIG SET slowlog-log-slower-than 200000", "+OK").await;
     client.ask("BLPOP nothing 0.3", "*-1").await;
-    let busy = "local begun = os.clock() while os.clock() < begun + 0.25 do end";
+    // The script needs little CPU time, so that it meets its deadline on a busy host too.
+    client.ask("CONFIG SET slowlog-log-slower-than 8000", "+OK").await;
+    let busy = "local begun = os.clock() while os.clock() < begun + 0.01 do end";
     client.ask(&format!("EVAL \"{busy}\" 0"), "$-1").await;
     let log = client.reply("SLOWLOG GET").await;
     assert!(log.contains(busy) && !log.contains("BLPOP"), "{log}");
