@@ -106,6 +106,9 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::IgnoredWatch => judges(Judge::Transactions),
         Bug::LateExpiry => judges(Judge::Expiry),
         Bug::UnorderedMessages => judges(Judge::Messages) && has_copies && plan.keeps_owners(),
+        Bug::EarlySubscription => {
+            judges(Judge::Messages) && has_followers && !has_shards && plan.round_trip_ms > 0
+        }
         Bug::AbandonedPop => plan.drills && judges(Judge::Workers),
         Bug::AbortedChanges => judges(Judge::Watch),
         Bug::UnmovedRenewals => judges(Judge::Renewals) && does(Operation::Move),
@@ -114,6 +117,6 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
             let expires = [Judge::Expiry, Judge::Locks, Judge::Renewals].into_iter().any(judges);
             plan.drills && plan.round_trip_ms > 0 && !plan.promises && !expires
         }
-        Bug::NextLevel | Bug::EarlierLevel => return None,
+        Bug::NextLevel | Bug::EarlierLevel | Bug::PreviousLevel => return None,
     })
 }

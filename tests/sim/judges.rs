@@ -275,11 +275,13 @@ impl Judges {
                 timeout(3 * ATTEMPT, pending::judge(socket(), socket())).await.ok()?
             }
             Judge::Messages if self.keeps_owners && random_ratio(2, 3) => {
-                // Without a leader, plain messages have only the order of their node.
-                let calm_since = self.calm_since.get().filter(|_| self.shards == 1);
-                let is_calm = || calm_since.is_some() && calm_since == self.calm_since.get();
-                let step = messages::judge_order([(); 3].map(|()| socket()), is_calm);
+                let step = messages::judge_order([(); 3].map(|()| socket()), self.shards == 1);
                 timeout(2 * ATTEMPT, step).await.ok()?
+            }
+            Judge::Messages if self.shards == 1 && rand::random() => {
+                timeout(2 * ATTEMPT, messages::judge_moves([(); 3].map(|()| socket())))
+                    .await
+                    .ok()?
             }
             Judge::Messages => timeout(ATTEMPT, messages::judge(socket(), socket())).await.ok()?,
             Judge::Pipelines => timeout(ATTEMPT, pipelines::judge(self.client())).await.ok()?,

@@ -55,7 +55,7 @@ pub enum Bug {
     OvertakenSearch,
     /// The fingerprint of some elements has only their number and their size.
     WeakFingerprint,
-    /// A node sends each published message twice, and receivers drop no repetition.
+    /// A node delivers each published message twice.
     RelayedTwice,
     /// In a gRPC pipeline, a read overtakes the operations that wait.
     OvertakingReads,
@@ -121,8 +121,10 @@ pub enum Bug {
     IgnoredWatch,
     /// Each TTL lasts half a second longer.
     LateExpiry,
-    /// Each node sends the messages of its own clients to all others, in no common order.
+    /// The messages of a transaction are published after its commit, in no common order.
     UnorderedMessages,
+    /// `SUBSCRIBE` does not wait until its node has caught up with the leader.
+    EarlySubscription,
     /// A node stops waiting for the outcome of a pop at the deadline of its request.
     AbandonedPop,
     /// A transaction that aborts leaves its changes in the history that watches read.
@@ -137,6 +139,8 @@ pub enum Bug {
     /// No bug, but an earlier release: the node knows feature level 6 at most, and serves at every
     /// level.
     EarlierLevel,
+    /// No bug, but an unfinished upgrade: the node stays at the level of the previous release.
+    PreviousLevel,
 }
 
 static PLANTED: OnceLock<Bug> = OnceLock::new();

@@ -101,9 +101,7 @@ async fn run(listeners: Listeners, deps: Deps, shutdown: BoxFuture<'static, ()>)
     let wait_queues = Arc::<WaitQueues>::default();
     let tracking = Tracking::new(Arc::clone(&access), Arc::clone(&admission.tracked_keys));
     let subscribers = Arc::clone(&channels);
-    cluster.on_published(Box::new(move |messages| {
-        Box::pin(Arc::clone(&subscribers).deliver_relayed(messages))
-    }));
+    cluster.on_published(Box::new(move |item| Box::pin(Arc::clone(&subscribers).receive(item))));
     // The views of this protocol end with their command, so they need no memory of their own.
     let frontend = Arc::new(Frontend::new(cache, Arc::clone(&metrics), 0));
     let notifications = Notifications::new(

@@ -99,9 +99,9 @@ pub use machine::level::{
 };
 pub use machine::membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operations::{
-    Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation,
-    StringPart, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation,
-    bytes_of_fields, hash_of_key,
+    Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, PUBLISH_LEVEL,
+    Relocated, Relocation, StringPart, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn,
+    TxnOperation, bytes_of_fields, hash_of_key,
 };
 pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use shards::LOST_SHARD_REVISIONS;

@@ -86,8 +86,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         let (hashed_reads, messages) = (Some(hashed_reads.clone()), Some(Box::new(messages)));
         Command::new(Operation::Txn(Txn { hashed_reads, messages, ..Txn::default() }))
     };
-    let logged = larder_state::Published::copied(b"news", b"hello");
-    let logged = publishing(larder_state::Messages::Logged(vec![logged]));
+    let news = larder_state::Published::copied(b"news", b"hello");
+    let logged = publishing(larder_state::Messages::Logged(vec![news.clone()]));
     let deferred = publishing(larder_state::Messages::Deferred);
     let staged = Txn { hashed_reads: Some(hashed_reads), staged: Some(300), ..Txn::default() };
     let operation = codec::encode_txn_operation(&TxnOperation::Write(set("b", "2")));
@@ -112,6 +112,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("command-txn-messages", logged),
         ("command-txn-deferred-messages", deferred),
+        ("command-publish", Command::new(Operation::Publish(vec![news]))),
         ("command-numbered", Command { number: Some(number), ..Command::new(set("k", "v")) }),
         ("command-restored", Command { restored_metadata: 300, ..Command::new(set("k", "v")) }),
         (

@@ -556,7 +556,8 @@ async fn messages_go_to_the_other_members_and_come_from_them() {
     listener.expect(&message(&["message", "news", "hello"]), "from this node").await;
     assert_eq!(*server.cluster.published.lock().unwrap(), [Published::copied(b"news", b"hello")]);
     let messages = vec![Published::copied(b"news", b"bye")];
-    let delivery = server.cluster.subscribers.lock().unwrap()[0](messages);
+    let delivery =
+        server.cluster.subscribers.lock().unwrap()[0](larder::service::Delivered::Sent(messages));
     delivery.await;
     listener.expect(&message(&["message", "news", "bye"]), "from another member").await;
     assert_eq!(server.cluster.published.lock().unwrap().len(), 1, "it goes no further");

@@ -459,9 +459,15 @@ impl ClusterView for Seat {
 
 #[async_trait]
 impl Messaging for Seat {
-    async fn publish(&self, messages: Vec<Published>, _: bool) {
+    /// The fake cache has no log whose messages a node would deliver.
+    fn relays(&self) -> bool {
+        true
+    }
+
+    async fn relay(&self, messages: Vec<Published>, _: bool) {
         self.published.lock().unwrap().extend(messages.clone());
-        let delivery = |deliver: &Deliver| deliver(messages.clone());
+        let delivery =
+            |deliver: &Deliver| deliver(larder::service::Delivered::Sent(messages.clone()));
         let deliveries: Vec<_> = self.subscribers.lock().unwrap().iter().map(delivery).collect();
         futures::future::join_all(deliveries).await;
     }

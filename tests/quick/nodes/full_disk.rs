@@ -104,10 +104,15 @@ async fn removals_and_backups_work_without_any_free_space() {
         commands
             .push([vec!["EVAL", "return redis.call(unpack(ARGV))", "0"], words(removal)].concat());
     }
+    // Messages must leave the last space to removals.
+    commands.extend(["PUBLISH news x", "DEL a", "SPUBLISH news x"].map(words));
+    let publishes = "redis.call('DEL', KEYS[1]) redis.call('PUBLISH', 'news', 'x')";
+    commands.push(vec!["EVAL", publishes, "1", "x"]);
     commands.extend(["FLUSHDB", "FLUSHALL"].map(words));
     let replies = redis.pipeline(&commands).await;
     let wrong = commands.iter().zip(replies).enumerate();
-    let wrong = wrong.filter(|(_, (command, reply))| reply.is_err() != (command[0] == "SET"));
+    let grows = |command: &[&str]| command[0] == "SET" || command.concat().contains("PUBLISH");
+    let wrong = wrong.filter(|(_, (command, reply))| reply.is_err() != grows(command));
     assert_eq!(wrong.collect::<Vec<_>>(), []);
 
     occupy(&cluster, 0);

@@ -16,37 +16,45 @@ const COUNT: &str = "EVAL \"redis.call('PUBLISH', 'news', redis.call('INCR', KEY
 const READ: &str =
     "EVAL \"redis.call('PUBLISH', 'news', redis.call('GET', KEYS[1]) .. ' read')\" 1 count";
 
-async fn connect(node: &Node) -> Redis {
+/// The arguments of nodes that stay at feature level 7, where the leader relays messages.
+pub(super) const RELAY: &[&str] = &["--plant", "previous-level"];
+
+pub(super) async fn connect(node: &Node) -> Redis {
     Redis::try_at(&node.socket(3), "0").await.unwrap()
 }
 
-async fn subscribe(node: &Node) -> Redis {
+pub(super) async fn subscribe(node: &Node) -> Redis {
     let mut subscriber = connect(node).await;
     subscriber.is("SUBSCRIBE news", "[subscribe news 1]").await;
     subscriber
 }
 
 /// The number at the start of the next message, and whether a script has only read it.
-async fn next(subscriber: &mut Redis) -> (usize, bool) {
+pub(super) async fn next(subscriber: &mut Redis) -> (usize, bool) {
     let message = subscriber.next().await.unwrap().items()[2].to_string();
     (message.split(' ').next().unwrap().parse().unwrap(), message.ends_with("read"))
 }
 
-async fn run(client: &mut Redis, commands: &str) {
+pub(super) async fn run(client: &mut Redis, commands: &str) {
     let reply = client.try_ask(commands).await.unwrap();
     assert!(!reply.contains('-'), "{commands}: {reply}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_of_transactions_have_the_order_of_their_commits() {
+    transactions_publish(&[]).await;
+    transactions_publish(RELAY).await;
+}
+
+async fn transactions_publish(args: &[&str]) {
     const ROUNDS: usize = 4;
-    let all = Installation::prepare(&[3, 1], &[]).started().await;
+    let all = Installation::prepare(&[3, 1], args).started().await;
     let mut subscribers = join_all(all.nodes().map(subscribe)).await;
     let mut first = connect(all.node(0)).await;
     first.becomes("PUBSUB NUMSUB news", "[news 4]").await;
     first.is("SET count 0", "OK").await;
-    // The leader's batch, a batch of the client's node, messages that are too large for the log,
-    // and a script that only reads.
+    // The leader's batch, a batch of the client's node, large messages, and a script that only
+    // reads.
     let forms = [
         format!("{COUNT} 1"),
         format!("MULTI\n{COUNT} 1\nPUBLISH other x\nEXEC"),
@@ -82,8 +90,12 @@ async fn messages_of_transactions_have_the_order_of_their_commits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_messages_of_an_answered_command_come_first() {
+    tokio::join!(clients_take_turns(&[]), clients_take_turns(RELAY));
+}
+
+async fn clients_take_turns(args: &[&str]) {
     const MESSAGES: usize = 24;
-    let mut all = Installation::prepare(&[3], &[]);
+    let mut all = Installation::prepare(&[3], args);
     let network = Network::between(&mut all.shards[0], 1);
     let all = all.started().await;
     let (leader, nodes) = (all.shards[0].leader().await, &all.shards[0].nodes);
@@ -107,8 +119,8 @@ async fn the_messages_of_an_answered_command_come_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_messages_need_no_leader_and_a_restart_repeats_none() {
-    let mut all = Installation::prepare(&[3], &[]).started().await;
+async fn relayed_messages_need_no_leader_and_a_restart_repeats_none() {
+    let mut all = Installation::prepare(&[3], RELAY).started().await;
     let leader = all.shards[0].leader().await;
     let [survivor, restarted] = [1, 2].map(|step| (leader + step) % 3);
     let nodes = &mut all.shards[0].nodes;
@@ -138,9 +150,9 @@ async fn plain_messages_need_no_leader_and_a_restart_repeats_none() {
 
 /// A leader dies when it has sent the messages of `before` to one node only, whose client then
 /// sends `after`. With `has_successor`, the other nodes can elect a new leader.
-async fn a_leader_dies_in_a_relay(before: &[&str], after: &[&str], has_successor: bool) {
+async fn a_leader_dies(args: &[&str], before: &[&str], after: &[&str], has_successor: bool) {
     let size = if has_successor { 3 } else { 4 };
-    let mut all = Installation::prepare(&[size], &[]);
+    let mut all = Installation::prepare(&[size], args);
     let network = Network::between(&mut all.shards[0], 1);
     let mut all = all.started().await;
     let leader = all.shards[0].leader().await;
@@ -170,17 +182,26 @@ async fn a_leader_dies_in_a_relay(before: &[&str], after: &[&str], has_successor
 async fn a_new_leader_delivers_the_answered_messages_of_the_old_one() {
     let mixed = [&format!("{COUNT} 1"), "PUBLISH news 3"];
     tokio::join!(
-        a_leader_dies_in_a_relay(&mixed, &["PUBLISH news 4"], true),
-        // Without a write, the node that is behind may become the leader.
-        a_leader_dies_in_a_relay(&["PUBLISH news 2", "PUBLISH news 3"], &[], true),
+        a_leader_dies(&[], &mixed, &["PUBLISH news 4"], true),
+        a_leader_dies(&[], &["PUBLISH news 2", "PUBLISH news 3"], &[], true),
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_new_leader_the_other_nodes_deliver_the_answered_messages() {
+async fn the_relay_of_a_new_leader_delivers_the_answered_messages_of_the_old_one() {
     let mixed = [&format!("{COUNT} 1"), "PUBLISH news 3"];
     tokio::join!(
-        a_leader_dies_in_a_relay(&mixed, &["PUBLISH news 4"], false),
-        a_leader_dies_in_a_relay(&mixed, &[], false),
+        a_leader_dies(RELAY, &mixed, &["PUBLISH news 4"], true),
+        // Without a write, the node that is behind may become the leader.
+        a_leader_dies(RELAY, &["PUBLISH news 2", "PUBLISH news 3"], &[], true),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_new_leader_the_other_nodes_relay_the_answered_messages() {
+    let mixed = [&format!("{COUNT} 1"), "PUBLISH news 3"];
+    tokio::join!(
+        a_leader_dies(RELAY, &mixed, &["PUBLISH news 4"], false),
+        a_leader_dies(RELAY, &mixed, &[], false),
     );
 }

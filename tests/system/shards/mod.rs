@@ -23,6 +23,7 @@ mod large_bursts;
 mod large_replies;
 mod losses;
 mod lost_replies;
+mod message_log;
 mod message_order;
 mod misuse;
 mod moves;

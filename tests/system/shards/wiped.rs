@@ -50,18 +50,16 @@ async fn other_shards_reach_a_wiped_node_once() {
         Redis::try_at(&socket, "0").await.ok_or("it does not serve".into())
     })
     .await;
-    subscriber.script("CLIENT SETNAME listener => OK\nSUBSCRIBE news => [subscribe news 1]").await;
-    let mut publisher = Redis::connect(&all, 0).await;
+    subscriber.is("CLIENT SETNAME listener", "OK").await;
+    let mut other = Redis::connect(&all, 0).await;
     let listed = converges("the subscriber in CLIENT LIST", PATIENCE, async || {
-        let count = publisher.ask("CLIENT LIST").await.matches("name=listener").count();
+        let count = other.ask("CLIENT LIST").await.matches("name=listener").count();
         ensure(count > 0, "it is missing").map(|()| count)
     })
     .await;
-    for message in ["first", "second"] {
-        publisher.reply(&format!("PUBLISH news {message}")).await;
-        subscriber.gets(&format!("[message news {message}]")).await;
-    }
-    subscriber.waits().await;
+    // The node would still apply messages from before the subscription.
+    let refusal = subscriber.ask("SUBSCRIBE news").await;
+    assert!(refusal.starts_with("-MASTERDOWN"), "{refusal}");
     assert_eq!(listed, 1, "the lines of the subscriber in CLIENT LIST");
     shares_its_address(&all).await.expect("the wiped node is still catching up");
 }

@@ -75,7 +75,7 @@ accounts! {
     MESSAGE_BURSTS: Reserve, OfLimit(|limit| limit / 16, 0);
     /// Pub/Sub messages that wait for one member.
     MEMBER_OUTBOX: Reserve, Fixed(8 * MIB);
-    /// The last Pub/Sub messages of the leader, which other nodes may lack if it dies.
+    /// Applied Pub/Sub messages before their delivery. At feature level 7, the last relayed ones.
     RECENT_MESSAGES: Reserve, Fixed(4 * MIB);
     /// The keys that clients cache, without loans.
     TRACKED_KEYS: Reserve, Beside(&REPLIES, |bytes| bytes / 2);

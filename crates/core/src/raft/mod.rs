@@ -98,6 +98,7 @@ pub use replication::turns::Turn;
 pub use storage::gaps::Gaps;
 pub use storage::replay::{Replayed, replay};
 pub use storage::state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
+pub use transactions::applied_messages::{AppliedMessages, Delivered};
 pub use transactions::committed_messages::{Committed, CommittedMessages};
 pub use transactions::kept_outcomes::{
     FIRST_FORWARDED, KeptOutcome, KeptOutcomes, Verdict, number_forwarded,

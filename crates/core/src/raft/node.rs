@@ -311,12 +311,9 @@ impl Node {
         if self.refuses_writes() && self.is_leader() {
             self.admit_on_full_disk(&command)?;
         }
-        let _room = match cost.published {
-            0 => None,
-            bytes => Some(
-                Box::pin(self.shared.committed_messages().reserve(bytes, deadline.begin_by))
-                    .await?,
-            ),
+        let _room = match (cost.published > 0).then(|| self.shared.outgoing_messages()).flatten() {
+            Some(queue) => Some(Box::pin(queue.reserve(cost.published, deadline.begin_by)).await?),
+            None => None,
         };
         let proposed = match self.needs_pieces(&command, cost) || self.evicts_many(&command, cost) {
             true => Box::pin(self.propose_in_steps(command, cost, deadline)).await,

@@ -52,7 +52,7 @@ pub use crate::context::{Ctx, RoleId};
 pub use crate::raft::{
     AnswerRedis, Member, NumberedTxn, RaftStatus, Recovered, Role, RunTxns, Tail, TxnResult,
 };
-pub use crate::state::Published;
+pub use crate::{raft::Delivered, state::Published};
 pub use answering::Answering;
 pub use atomic_read::AtomicRead;
 pub use auth::access::{Access, AccountCheck, CredentialLifetime, Login};

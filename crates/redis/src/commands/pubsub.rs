@@ -1,10 +1,10 @@
 //! Pub/Sub: SUBSCRIBE, UNSUBSCRIBE and their variants, PUBSUB, and the table row of PUBLISH.
 //!
-//! A message reaches the subscribers on all nodes at most once, and in one order
-//! ([`Messaging::publish`](crate::service::Messaging::publish)). The members tell each other their
-//! subscribers ([`subscriptions`](crate::node::messages::subscriptions)). Sharded
-//! Pub/Sub has a namespace of its own, which patterns do not match: inside the cluster, the name of
-//! a shard channel has a prefix. `internal_name` and `sharded` add it, and `shown` removes it.
+//! A message is a write of the log, which each node [delivers](crate::service::PubSub) to its own
+//! subscribers. The members tell each other their subscribers
+//! ([`subscriptions`](crate::node::messages::subscriptions)). Sharded Pub/Sub has a namespace of
+//! its own, which patterns do not match: inside the cluster, the name of a shard channel has a
+//! prefix. `internal_name` and `sharded` add it, and `shown` removes it.
 
 use std::collections::HashSet;
 
@@ -127,7 +127,8 @@ pub(crate) async fn subscribe(
         let notified = notified.map_err(|error| client.fail_setup(error))?;
         client.subscriber().notified = Some(notified);
     }
-    client.node.cluster.await_earlier_messages().await;
+    let caught_up = client.node.cluster.await_earlier_messages(client.ctx()).await;
+    caught_up.map_err(|error| client.fail_setup(error))?;
     let subscriber = client.subscriber();
     let confirm = |name: &Bytes| {
         subscriber.subscribe(kind, name);

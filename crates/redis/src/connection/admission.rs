@@ -31,7 +31,7 @@ impl Client {
     pub(crate) fn admit(&mut self, arguments: &Arguments) -> Result<&'static Command, Reply> {
         let found = self.find(arguments).and_then(|command| {
             let run = command.run_for(arguments);
-            // Pub/Sub does not pass the cache, which refuses all other requests below the level.
+            // The relay does not pass the cache, which refuses all other requests below the level.
             if matches!(run, Run::Publish(_) | Run::Subscribe(_)) {
                 self.node.cluster.check_level()?;
             }

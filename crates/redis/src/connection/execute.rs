@@ -48,15 +48,19 @@ impl Handler<'_> {
                 Box::pin(self.run_solo(&transaction, &origin, writes)).await?;
             }
             Plan::Publish(published) => {
-                if self.pipeline.has_requests() {
-                    self.settle_pipeline().await?;
-                }
                 if let Err(error) = self.client.check_channel(&published.channel, Right::Write) {
                     self.pipeline.push_reply(error.into());
                     return Ok(());
                 }
+                if !self.node.cluster.relays() {
+                    self.pipeline.push_publish(&self.client, published);
+                    return Ok(());
+                }
+                if self.pipeline.has_requests() {
+                    self.settle_pipeline().await?;
+                }
                 self.pipeline.push_reply(self.node.channels.receivers(&published).into());
-                if self.pipeline.push_message(published) {
+                if self.pipeline.push_relayed(published) {
                     self.settle_pipeline().await?;
                 }
             }
@@ -247,10 +251,12 @@ impl Handler<'_> {
 
     /// Executes the pipeline group by group, and writes the replies after each group.
     pub(super) async fn settle_pipeline(&mut self) -> Result<(), End> {
-        if let Some(messages) = self.pipeline.take_messages() {
+        if let Some(messages) = self.pipeline.take_relayed() {
             self.may_begin()?;
             self.timer.start();
-            Box::pin(self.client.publish_all(messages)).await;
+            let is_heard =
+                self.node.channels.has_subscribers(messages.iter().map(|it| &it.channel));
+            self.node.cluster.relay(messages, is_heard).await;
         }
         let mut work = self.client.work();
         loop {

@@ -6,8 +6,8 @@
 //!
 //! Each command becomes *requests* for the service. A *group* of requests runs together, and each
 //! request yields one *outcome*. Once a command has all its outcomes, its `Answer` makes the reply.
-//! A command that the log refuses for its size is *handed on*: it runs solo instead. The messages
-//! of neighbouring PUBLISH commands travel together too, before all requests.
+//! A command that the log refuses for its size is *handed on*: it runs solo instead. A PUBLISH is
+//! a write like any other, except at feature level 7, where it is *relayed* before all requests.
 
 use std::{collections::VecDeque, iter::repeat_n};
 
@@ -27,12 +27,12 @@ use crate::{
     protocol::reply::{MAX_REPLY_BYTES, Reply},
     service::{
         AtomicRead, Completed, Frontend, Overflow, Published, ReadKeys, Request, RequestBatch,
-        outcomes::CommitOutcome, read_too_large,
+        Write, outcomes::CommitOutcome, read_too_large,
     },
     session::client::Client,
     state::{MAX_BATCH_BYTES, Operation, Outcome, Txn, TxnOperation},
     threshold,
-    values::operations::{Answer, Operations, Outcomes, Transaction, next_typed},
+    values::operations::{Answer, Operations, Outcomes, Transaction, next, next_typed},
 };
 
 threshold! {
@@ -41,7 +41,7 @@ threshold! {
 }
 /// The most commands that wait while the node's memory is short.
 const FEW_COMMANDS: usize = 32;
-/// The most bytes of messages that wait at once.
+/// The most bytes of relayed messages that wait at once.
 const MAX_MESSAGE_BYTES: usize = 32 * 1024;
 /// The capacity that the queues of an empty pipeline keep.
 const IDLE_CAPACITY: usize = 32;
@@ -66,7 +66,7 @@ pub(crate) struct Pipeline {
     bytes: usize,
     /// The parts of the last group that the service has postponed. They run next.
     deferred: VecDeque<RequestBatch>,
-    /// The messages of the first commands, and their bytes. Boxed, because most clients have none.
+    /// The relayed messages of the first commands, and their bytes. Boxed, because they are rare.
     messages: Option<Box<(Vec<Published>, usize)>>,
 }
 
@@ -226,13 +226,30 @@ impl Pipeline {
         });
     }
 
-    /// Whether a command waits that a new message must not overtake.
+    /// Adds a PUBLISH. Its reply counts the present subscribers.
+    pub(crate) fn push_publish(&mut self, client: &Client, published: Published) {
+        let receivers = client.node.channels.receivers(&published);
+        // A message needs no keyspace. With that of the client, it joins the writes around it.
+        let is_usable = |name| client.node.access.sees(client.role(), name);
+        let keyspace = Some(client.keyspace()).filter(|one| one.other().is_some_and(is_usable));
+        let (keyspace, session) = (keyspace.cloned().unwrap_or_default(), None);
+        let operation = Operation::Publish(vec![published]);
+        self.requests.push_back(Request::Write(Write { keyspace, session, operation }));
+        self.commands.push_back(UnansweredCommand {
+            requests: 1,
+            outcomes: 1,
+            answer: Box::new(move |outcomes| next(outcomes).map(|_| receivers.into())),
+            solo_fallback: None,
+        });
+    }
+
+    /// Whether a command waits that a relayed message must not overtake.
     pub(crate) fn has_requests(&self) -> bool {
         !self.requests.is_empty() || !self.deferred.is_empty() || !self.outcomes.is_empty()
     }
 
     /// Adds the message of the last command. Returns whether the messages must leave now.
-    pub(crate) fn push_message(&mut self, published: Published) -> bool {
+    pub(crate) fn push_relayed(&mut self, published: Published) -> bool {
         debug_assert!(!self.has_requests(), "a message overtakes an earlier command");
         let (messages, bytes) = &mut **self.messages.get_or_insert_default();
         *bytes += published.bytes();
@@ -241,7 +258,7 @@ impl Pipeline {
     }
 
     /// Takes the messages, which must be published before any reply or request.
-    pub(crate) fn take_messages(&mut self) -> Option<Vec<Published>> {
+    pub(crate) fn take_relayed(&mut self) -> Option<Vec<Published>> {
         self.messages.take().map(|messages| messages.0)
     }
 
@@ -289,6 +306,8 @@ impl Pipeline {
         let group = group.at_least(client.written());
         let tracking = &client.node.tracking;
         let written = if tracking.is_active() { group.written_keys() } else { Vec::new() };
+        let is_heard_here = group.channels().next().is_some()
+            && client.node.channels.has_subscribers(group.channels());
         let mut room = MAX_READ_BYTES.get();
         match frontend.execute(group, &mut room, Overflow::Defer, work, client.ctx()).await {
             Ok(mut done) => {
@@ -302,6 +321,9 @@ impl Pipeline {
                             self.bytes += result.memory_bytes();
                         }
                     }
+                }
+                if is_heard_here {
+                    Box::pin(client.await_delivery(done.revision)).await;
                 }
                 if is_write {
                     client.wrote(done.revision);

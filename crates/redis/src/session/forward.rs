@@ -63,7 +63,7 @@ impl Client {
         let answer = form.complete(answer, self.version)?;
         self.committed(answer.revision, &answer.script_calls, &answer.written);
         let message = |[channel, text]: &[Bytes; 2]| Published::copied(channel, text);
-        self.publish_all(answer.messages.as_chunks().0.iter().map(message).collect()).await;
+        self.publish_all(answer.messages.as_chunks().0.iter().map(message).collect()).await?;
         Ok(Some(answer))
     }
 }

@@ -12,22 +12,20 @@ use super::{
     remote_replies::LoggedMessages,
 };
 use crate::{
-    admission::WorkQuota,
+    admission::{WorkQuota, transfer_time},
+    error::Result,
     node::{
+        Node,
         messages::{channels::Subscriber, inbox::Inbox},
         topology::Port,
     },
     protocol::reply::Version,
     service::{CheckedTxn, Published},
-    state::Messages,
-    threshold,
+    state::{Messages, Operation},
 };
 
-threshold! {
-    /// The most bytes of messages that a solo transaction takes into the log.
-    const MAX_LOGGED_BYTES = 64 * 1024, at least 64;
-}
-
+/// At feature level 7, the most bytes of messages that a solo transaction takes into the log.
+const MAX_LOGGED_BYTES: usize = 64 * 1024;
 /// How long deferred messages may delay the answer of a proxy session.
 const PROXY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -37,7 +35,7 @@ pub(super) enum Outgoing {
     Plain(Vec<Published>),
     /// In the log entry.
     Logged(LoggedMessages),
-    /// After the commit, in the place that the leader keeps for them.
+    /// After the commit, in the place that the leader's relay keeps for them.
     Deferred(Vec<Published>),
 }
 
@@ -48,16 +46,33 @@ impl Outgoing {
 }
 
 impl Client {
-    /// Sends plain messages to the subscribers on all nodes. A proxy session leaves that to the
-    /// client's node: it may run a command without writes twice.
-    pub(crate) async fn publish_all(&self, messages: Vec<Published>) {
+    /// Publishes the messages of a transaction that has written nothing. A proxy session leaves
+    /// that to the client's node: it may run a command without writes twice.
+    pub(crate) async fn publish_all(&self, messages: Vec<Published>) -> Result<()> {
         if let Some(caller) = &self.remote_caller {
-            return caller.messages.lock().extend(messages);
+            caller.messages.lock().extend(messages);
+        } else if !messages.is_empty() {
+            let Node { channels, cluster, frontend, .. } = &*self.node;
+            let is_heard_here = channels.has_subscribers(messages.iter().map(|one| &one.channel));
+            if cluster.relays() {
+                cluster.relay(messages, is_heard_here).await;
+            } else {
+                // A short script may publish much, so it gets the time of a large write.
+                let mut ctx = self.ctx();
+                ctx.timeout += transfer_time(Published::bytes_of(&messages));
+                let applied = frontend.command(Operation::Publish(messages), ctx).await?;
+                if is_heard_here {
+                    self.await_delivery(applied.revision).await;
+                }
+            }
         }
-        if !messages.is_empty() {
-            let is_heard_here =
-                self.node.channels.has_subscribers(messages.iter().map(|one| &one.channel));
-            self.node.cluster.publish(messages, is_heard_here).await;
+        Ok(())
+    }
+
+    /// As [`Self::await_messages`], for a commit of this shard with subscribers on this node.
+    pub(crate) async fn await_delivery(&self, revision: u64) {
+        if let Some(source) = self.node.cluster.log_source() {
+            self.node.cluster.committed_messages(source, revision, true).await;
         }
     }
 
@@ -67,14 +82,14 @@ impl Client {
         messages: Vec<Published>,
         txn: &mut CheckedTxn<'_>,
     ) -> Outgoing {
-        // A read-only MULTI publishes nothing that it has read, and must work without the log.
+        // A read-only MULTI publishes nothing that it has read, so no conflict need repeat it.
         let needs_order = !messages.is_empty()
             && txn.uses_keys()
             && (self.read_index == ReadIndex::Own || txn.written().next().is_some());
         let Some(source) = needs_order.then(|| self.node.cluster.log_source()).flatten() else {
             return Outgoing::Plain(messages);
         };
-        if MAX_LOGGED_BYTES.reached_if(Published::bytes_of(&messages) > MAX_LOGGED_BYTES.get()) {
+        if self.node.cluster.relays() && Published::bytes_of(&messages) > MAX_LOGGED_BYTES {
             txn.publish(Messages::Deferred);
             return Outgoing::Deferred(messages);
         }
@@ -90,9 +105,9 @@ impl Client {
         messages: Outgoing,
         revision: u64,
         work: &mut WorkQuota,
-    ) {
+    ) -> Result<()> {
         match messages {
-            Outgoing::Plain(messages) => self.publish_all(messages).await,
+            Outgoing::Plain(messages) => self.publish_all(messages).await?,
             Outgoing::Logged(logged) => self.await_messages(&logged, revision).await,
             Outgoing::Deferred(all) => {
                 // The commit has decided their order. So they go on if the connection is cut off,
@@ -107,6 +122,7 @@ impl Client {
                 drop(timeout(if is_proxy { PROXY_PAUSE } else { Duration::MAX }, sending).await);
             }
         }
+        Ok(())
     }
 
     /// Waits until the subscribers on this node have the messages of a commit. As in Redis, they

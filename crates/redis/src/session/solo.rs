@@ -112,7 +112,7 @@ impl Client {
         let (reply, messages, written): (_, _, Vec<Bytes>) =
             done.unwrap_or_else(|error| (error, Outgoing::Plain(Vec::new()), Vec::new()));
         self.committed(revision, &script_calls.unwrap_or_default().shown, &written);
-        self.send_messages(messages, revision, work).await;
+        self.send_messages(messages, revision, work).await?;
         Ok(reply)
     }
 

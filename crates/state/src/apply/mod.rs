@@ -266,20 +266,27 @@ impl Machine {
         if !self.open && !operation.is_leaders_own() {
             return Outcome::Rejected(Rejection::NotOpen);
         }
-        let messages = match &mut operation {
+        let of_level_7 = match &mut operation {
             Operation::Txn(txn) => txn.messages.take(),
             _ => None,
         };
         let before = self.revision;
         let context = Context { machine: self, keyspace, answer_limit, hash };
-        let outcome = operation.apply(context).unwrap_or_else(Outcome::Rejected);
+        let outcome = operation.outcome_of_messages().map_or_else(|| operation.apply(context), Ok);
+        let outcome = outcome.unwrap_or_else(Outcome::Rejected);
         // If `change` has entered the group of databases, leave it. That evicts down to its cap.
         if let Some(before) = self.databases.change.take() {
             self.leave_group(before, hash);
         }
-        if let (Some(messages), Outcome::Txn { succeeded: true, .. }) = (messages, &outcome) {
+        let mut published = Vec::new();
+        operation.take_published(&outcome, &mut published);
+        let messages = match (of_level_7, &outcome) {
+            (Some(messages), Outcome::Txn { succeeded: true, .. }) => Some(*messages),
+            _ => (!published.is_empty()).then_some(super::Messages::Logged(published)),
+        };
+        if let Some(messages) = messages {
             self.revision = self.revision.max(before + 1);
-            self.messages.push((self.revision, *messages));
+            self.messages.push((self.revision, messages));
         }
         outcome
     }

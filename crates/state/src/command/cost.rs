@@ -166,6 +166,10 @@ impl Estimate<'_> {
                 self.cost.growth += end.saturating_sub(old);
                 self.add_metered(self.longest);
             }
+            Operation::Publish(messages) => {
+                self.add_base_cost(operation.payload_bytes(), messages.len());
+                self.cost.published += crate::Published::bytes_of(messages);
+            }
             Operation::Batch(operations) => operations.iter().for_each(|part| self.add(part)),
             Operation::Txn(txn) => {
                 self.add_txn(txn);

@@ -54,6 +54,7 @@ impl Operation {
             | Self::Transfer { .. }
             | Self::Overwrite { .. }
             | Self::Patch { .. }
+            | Self::Publish(_)
             | Self::Relocate { .. }
             | Self::ClaimFill { .. }
             | Self::KeepFill { ttl_ms: Some(_), .. }

@@ -1,7 +1,4 @@
-//! The Pub/Sub messages of a transaction, which get their order from its commit.
-//!
-//! They are no part of the state. Apply gives a transaction with messages a revision of its own,
-//! and hands them to its caller ([`Machine::take_messages`](crate::Machine::take_messages)).
+//! Pub/Sub messages, and the form in which a transaction of feature level 7 has them.
 
 use bytes::Bytes;
 
@@ -43,6 +40,22 @@ impl Published {
     pub fn bytes_of(messages: &[Self]) -> usize {
         messages.iter().map(Self::bytes).sum()
     }
+
+    /// The count, and then each channel and message.
+    pub(crate) fn put_all(messages: &[Self], out: &mut Writer) {
+        out.varint(messages.len() as u64);
+        for Self { channel, message } in messages {
+            out.bytes(channel);
+            out.bytes(message);
+        }
+    }
+
+    pub(crate) fn get_all(reader: &mut Reader) -> Result<Vec<Self>, DecodeError> {
+        let count = reader.count(LEAST_ENCODED_BYTES)?;
+        (0..count)
+            .map(|_| Ok(Self { channel: reader.bytes()?, message: reader.bytes()? }))
+            .collect()
+    }
 }
 
 /// What a transaction publishes if it commits.
@@ -50,8 +63,8 @@ impl Published {
 pub enum Messages {
     /// At least one message.
     Logged(Vec<Published>),
-    /// They are too large for the log. The transaction's node sends them after the commit, and the
-    /// leader keeps their place in the order.
+    /// They are too large for the log of feature level 7. The transaction's node sends them after
+    /// the commit, and the leader keeps their place in the order.
     Deferred,
 }
 
@@ -64,19 +77,13 @@ impl Messages {
         }
     }
 
-    /// The count, which is 0 if they are deferred, and then each channel and message.
+    /// Deferred messages have the count 0.
     pub(crate) fn put(&self, out: &mut Writer) {
-        out.varint(self.logged().len() as u64);
-        for Published { channel, message } in self.logged() {
-            out.bytes(channel);
-            out.bytes(message);
-        }
+        Published::put_all(self.logged(), out);
     }
 
     pub(crate) fn get(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let count = reader.count(LEAST_ENCODED_BYTES)?;
-        let get = |_| Ok(Published { channel: reader.bytes()?, message: reader.bytes()? });
-        let messages: Vec<_> = (0..count).map(get).collect::<Result<_, DecodeError>>()?;
+        let messages = Published::get_all(reader)?;
         Ok(if messages.is_empty() { Self::Deferred } else { Self::Logged(messages) })
     }
 }

@@ -276,6 +276,8 @@ operations! { $
         /// The parts.
         parts: Vec<crate::StringPart>,
     };
+    /// Publish Pub/Sub messages.
+    Keys, level 8, number 52: Publish(messages: Vec<crate::Published>);
     /// Move or copy a key to another keyspace, with its time to live.
     Alone, level 4, number 35: Relocate {
         /// The source.
@@ -496,6 +498,7 @@ impl Operation {
     /// this keyspace. Sessions and new keyspaces belong to shard 0.
     pub fn has_placement(&self) -> bool {
         !self.is_leaders_own()
+            && !self.only_publishes()
             && !matches!(
                 self,
                 Self::Step(_) | Self::Copy(_) | Self::SetLimits { .. } | Self::RaiseRevision(_)
@@ -515,7 +518,7 @@ impl Operation {
 
     /// The key of a [plain](Self::is_plain) operation.
     pub fn key(&self) -> Option<&Bytes> {
-        self.facts().map(|facts| facts.key.0)
+        self.facts()?.key.map(|(key, _)| key)
     }
 
     /// All keys of a [plain](Self::is_plain) operation.

@@ -83,6 +83,7 @@ impl Operation {
                     check_count("elements", part.elements(), MAX_EDIT_ELEMENTS)?;
                     ("command", part.payload_bytes() - key.len())
                 }
+                Self::Publish(_) => ("command", part.payload_bytes()),
                 _ => return Ok(()),
             };
             // Only a write above the usual bytes needs the search for its longest value.

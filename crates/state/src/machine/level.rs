@@ -20,6 +20,7 @@ const RELEASES: [&str; FEATURE_LEVEL as usize] =
 pub fn highest_level() -> u32 {
     match planted::has(Bug::EarlierLevel) {
         true => MIN_SERVING_LEVEL - 1,
+        false if planted::has(Bug::PreviousLevel) => MIN_SERVING_LEVEL,
         false => FEATURE_LEVEL + u32::from(planted::has(Bug::NextLevel)),
     }
 }

@@ -195,8 +195,7 @@ impl Machine {
         applied
     }
 
-    /// What the transactions in the last entry with commands have published, each with its
-    /// revision.
+    /// What the commands of the last entry with commands have published, each with its revision.
     pub fn take_messages(&mut self) -> Vec<(u64, super::Messages)> {
         std::mem::take(&mut self.messages)
     }

@@ -40,7 +40,7 @@ impl Operation {
 impl<'a> OnKeys<'a> for row::Edit<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         KeyFacts {
-            key: (self.key, Right::Write),
+            key: Some((self.key, Right::Write)),
             other: None,
             returned: Returned::Nothing,
             effort: match self.edit {
@@ -150,7 +150,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         let most = self.take.count.min(self.take.most_bytes).min(MAX_EDIT_ELEMENTS as u64);
         KeyFacts {
-            key: (self.key, Right::Write),
+            key: Some((self.key, Right::Write)),
             other: self.take.to.as_ref().map(|(to, _)| (to, Right::Write)),
             returned: Returned::Elements(self.take.most_bytes),
             effort: Effort::elements(most as usize),

@@ -68,7 +68,7 @@ pub enum HashEdit {
 impl<'a> OnKeys<'a> for row::EditHash<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         KeyFacts {
-            key: (self.key, Right::Write),
+            key: Some((self.key, Right::Write)),
             other: None,
             returned: Returned::Nothing,
             effort: Effort::Hash,

@@ -14,6 +14,7 @@ mod keyspaces;
 mod leases;
 mod overwrite;
 mod pieces;
+mod publish;
 mod relocate;
 mod sessions;
 mod shards;
@@ -26,6 +27,7 @@ use bytes::Bytes;
 pub use self::{
     hash::HashEdit,
     overwrite::StringPart,
+    publish::PUBLISH_LEVEL,
     relocate::{Relocated, Relocation},
     txn::{
         Compare, HashedReadSet, Test, Txn, TxnOperation, bytes_of_fields, decode_txn_operation,
@@ -46,7 +48,7 @@ use crate::error::{Rejection, Result};
 pub use keyspaces::{DROP_REVISION_LEVEL, PLACEHOLDER_CAP};
 pub(super) use {overwrite::overwrite_part, txn::TXN_COST};
 
-/// An operation on one or two keys. Batches and transactions consist of such operations.
+/// An operation on up to two keys. Batches and transactions consist of such operations.
 pub(super) trait OnKeys<'a>: Sized {
     /// Its keys, permissions and cost.
     fn facts(&self) -> KeyFacts<'a>;
@@ -94,8 +96,8 @@ pub(super) trait OnKeys<'a>: Sized {
 
 /// The properties of an operation on keys that follow from its fields, without the state.
 pub(super) struct KeyFacts<'a> {
-    /// Its first key, and the permission that it needs there.
-    pub(super) key: (&'a Bytes, Right),
+    /// Its first key, if any, and the permission that it needs there.
+    pub(super) key: Option<(&'a Bytes, Right)>,
     /// Its second key, if any, with the permission.
     pub(super) other: Option<(&'a Bytes, Right)>,
     /// The stored values that it returns.
@@ -108,7 +110,7 @@ pub(super) struct KeyFacts<'a> {
 
 impl<'a> KeyFacts<'a> {
     pub(super) fn keys(&self) -> impl Iterator<Item = (&'a Bytes, Right)> + use<'a> {
-        [Some(self.key), self.other].into_iter().flatten()
+        [self.key, self.other].into_iter().flatten()
     }
 }
 

@@ -95,7 +95,7 @@ impl<'a> Overwrites<'a> for row::Patch<'a> {
 impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
     fn facts(&self) -> KeyFacts<'a> {
         KeyFacts {
-            key: (self.key(), Right::Write),
+            key: Some((self.key(), Right::Write)),
             other: None,
             returned: Returned::Nothing,
             effort: Effort::Plains(COPY_COST),

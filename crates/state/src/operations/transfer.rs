@@ -17,7 +17,7 @@ use crate::{
 impl<'a> OnKeys<'a> for row::Transfer<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         KeyFacts {
-            key: (self.from, if *self.copies { Right::Read } else { Right::Write }),
+            key: Some((self.from, if *self.copies { Right::Read } else { Right::Write })),
             other: Some((self.to, Right::Write)),
             returned: Returned::Nothing,
             effort: Effort::elements(0),

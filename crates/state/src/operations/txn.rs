@@ -88,8 +88,8 @@ pub struct Txn {
     /// The id of [staged](Operation::Stage) operations, which run before `then`. Only with
     /// `hashed_reads`.
     pub staged: Option<u64>,
-    /// What it publishes if its conditions hold. Only with `hashed_reads`. Boxed, because every
-    /// operation has the size of a transaction.
+    /// What it publishes at feature level 7 if its conditions hold. Only with `hashed_reads`. Boxed,
+    /// because every operation has the size of a transaction.
     pub messages: Option<Box<Messages>>,
 }
 
@@ -198,11 +198,14 @@ impl TxnOperation {
         }
     }
 
-    /// Whether it may exceed the cap of a full keyspace a little: a read, or a splice, which
-    /// updates a stream's consumer groups. Otherwise consumers could not drain a full stream.
+    /// Whether it may exceed the cap of a full keyspace a little: a read, a message, or a splice,
+    /// which updates a stream's consumer groups. Otherwise consumers could not drain a full stream.
     pub(crate) fn may_exceed(&self) -> bool {
         let Self::Write(operation) = self else { return true };
-        matches!(operation, Operation::Edit { edit: Edit::Splice { .. }, .. })
+        matches!(
+            operation,
+            Operation::Edit { edit: Edit::Splice { .. }, .. } | Operation::Publish(_)
+        )
     }
 
     /// The feature level that it needs.
@@ -305,7 +308,9 @@ impl<'a> Group<'a> for row::Txn<'a> {
             return MESSAGES_LEVEL;
         }
         if self.txn.hashed_reads.is_some() {
-            return 3;
+            // Earlier releases do not look at the levels of its operations.
+            let levels = self.txn.operations().map(TxnOperation::level);
+            return levels.filter(|level| *level >= super::PUBLISH_LEVEL).fold(3, u32::max);
         }
         let tests_fields = |one: &Compare| matches!(one.test, Test::Fields(_));
         let of_tests = 1 + u32::from(self.txn.compares.iter().any(tests_fields));

@@ -156,7 +156,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         let elements = self.value_type.has_elements();
         KeyFacts {
-            key: (self.key, Right::Write),
+            key: Some((self.key, Right::Write)),
             other: None,
             returned: if *self.return_previous { Returned::Value } else { Returned::Nothing },
             // Estimates 16 bytes for each element, to avoid decoding the value.
@@ -303,7 +303,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
 impl<'a> OnKeys<'a> for row::Delete<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         KeyFacts {
-            key: (self.key, Right::Write),
+            key: Some((self.key, Right::Write)),
             other: None,
             returned: if *self.return_previous { Returned::Value } else { Returned::Nothing },
             effort: Effort::Plain,
@@ -367,7 +367,7 @@ impl<'a> OnKeys<'a> for row::Delete<'a> {
 impl<'a> OnKeys<'a> for row::Increment<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         KeyFacts {
-            key: (self.key, Right::Write),
+            key: Some((self.key, Right::Write)),
             other: None,
             returned: Returned::Nothing,
             effort: Effort::Plain,
@@ -440,7 +440,7 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
 impl<'a> OnKeys<'a> for row::Touch<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         KeyFacts {
-            key: (self.key, Right::Write),
+            key: Some((self.key, Right::Write)),
             other: None,
             returned: if *self.return_value { Returned::Value } else { Returned::Nothing },
             effort: Effort::Plain,

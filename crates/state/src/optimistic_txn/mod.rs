@@ -466,7 +466,14 @@ impl OptimisticTxn {
         let hashed_reads = Some(HashedReadSet { since: self.before.revision, from, until, keys });
         let messages = match self.messages {
             _ if self.defers_messages => Some(Box::new(Messages::Deferred)),
-            all => (!all.is_empty()).then(|| Box::new(Messages::Logged(all))),
+            all if all.is_empty() => None,
+            all if self.view.feature_level < super::PUBLISH_LEVEL => {
+                Some(Box::new(Messages::Logged(all)))
+            }
+            all => {
+                self.write_set.push(TxnOperation::Write(Operation::Publish(all)));
+                None
+            }
         };
         Some(Txn { compares, then: self.write_set, hashed_reads, messages, ..Txn::default() })
     }

@@ -48,6 +48,7 @@ use crate::{
         milestones::Milestone,
         peers::{GROUP, Peers},
         transactions::{
+            applied_messages::AppliedMessages,
             committed_messages::CommittedMessages,
             kept_outcomes::{Forwarded, KeptOutcomes},
             key_locks::{KeyLocks, RetryableTxn},
@@ -85,7 +86,9 @@ pub struct SharedState {
     released: watch::Sender<u64>,
     own_writes: Arc<OwnWrites>,
     kept_outcomes: KeptOutcomes,
-    committed_messages: CommittedMessages,
+    applied_messages: AppliedMessages,
+    messages_for_shards: CommittedMessages,
+    messages_for_relay: CommittedMessages,
     key_locks: Arc<KeyLocks>,
     freeing: Freeing,
     /// The size of the entries that were applied since this node started.
@@ -114,7 +117,9 @@ impl SharedState {
             released,
             own_writes,
             kept_outcomes: KeptOutcomes::default(),
-            committed_messages: CommittedMessages::default(),
+            applied_messages: AppliedMessages::default(),
+            messages_for_shards: CommittedMessages::default(),
+            messages_for_relay: CommittedMessages::default(),
             key_locks,
             freeing,
             applied_bytes,
@@ -166,9 +171,29 @@ impl SharedState {
         &self.kept_outcomes
     }
 
-    /// The Pub/Sub messages of transactions that no leader has relayed yet.
-    pub fn committed_messages(&self) -> &CommittedMessages {
-        &self.committed_messages
+    /// The Pub/Sub messages for the subscribers on this node.
+    pub fn applied_messages(&self) -> &AppliedMessages {
+        &self.applied_messages
+    }
+
+    /// The Pub/Sub messages that the leader passes to the other shards.
+    pub fn messages_for_shards(&self) -> &CommittedMessages {
+        &self.messages_for_shards
+    }
+
+    /// The Pub/Sub messages that the leader relays to all nodes at feature level 7.
+    pub fn messages_for_relay(&self) -> &CommittedMessages {
+        &self.messages_for_relay
+    }
+
+    /// Where new messages wait until the leader sends them. `None` if it sends none.
+    pub(crate) fn outgoing_messages(&self) -> Option<&CommittedMessages> {
+        let machine = self.read();
+        if machine.feature_level() < state::PUBLISH_LEVEL {
+            return Some(&self.messages_for_relay);
+        }
+        let has_others = machine.shard_table().is_some_and(|table| table.addresses().len() > 1);
+        has_others.then_some(&self.messages_for_shards)
     }
 
     /// The keys that the leader holds for transactions.
@@ -364,6 +389,9 @@ impl StateMachine {
         self.shared.own_writes.replaced(last.map_or(0, |at| at.term));
         self.shared.kept_outcomes.replaced(last);
         self.shared.comparison.applied(&machine);
+        if machine.feature_level() >= state::PUBLISH_LEVEL {
+            self.shared.applied_messages.skip();
+        }
         let old = std::mem::replace(&mut *self.shared.write(), machine);
         debug_assert!(
             old.is_unloaded() || old.last_applied().is_none(),
@@ -412,7 +440,12 @@ impl StateMachine {
             let (released, garbage) = (machine.take_released(), machine.take_garbage());
             self.shared.comparison.applied(&machine);
             self.shared.digest_request.applied(&machine);
-            (outcomes, machine.clock(), released, garbage, machine.take_messages())
+            // Under the lock, so that a publisher that finds its revision can wait for them.
+            let messages = machine.take_messages();
+            if !messages.is_empty() && machine.feature_level() >= state::PUBLISH_LEVEL {
+                self.shared.applied_messages.add(messages.iter().flat_map(|(_, all)| all.logged()));
+            }
+            (outcomes, machine.clock(), released, garbage, messages)
         };
         if let Some(late) = late {
             late.assert_refused(&outcomes);
@@ -420,10 +453,15 @@ impl StateMachine {
         to_keep.into_iter().for_each(memory::promise);
         self.shared.free(garbage);
         self.shared.release(released);
-        // Before `publish`: a plain message that waits for this entry must find its messages.
+        // Before `publish`: a message of the relay that waits for this entry must find these.
         for (revision, messages) in messages {
+            let outgoing = match messages {
+                state::Messages::Logged(_) => self.shared.outgoing_messages(),
+                state::Messages::Deferred => Some(&self.shared.messages_for_relay),
+            };
+            let Some(outgoing) = outgoing else { continue };
             let age = if leads { Duration::ZERO } else { self.age_of(clock) };
-            self.shared.committed_messages.add(revision, &messages, leads.then_some(term), age);
+            outgoing.add(revision, &messages, leads.then_some(term), age);
         }
         self.shared.publish(&log_id);
         // After `publish`: a read that waits for the clock or for the stamped term must then find
@@ -437,7 +475,8 @@ impl StateMachine {
         let begins_term = self.shared.own_writes.term_from(0) < term;
         self.shared.own_writes.applied(term, own_writes, &outcomes);
         if begins_term {
-            self.shared.committed_messages.begin_term();
+            self.shared.messages_for_shards.begin_term();
+            self.shared.messages_for_relay.begin_term();
         }
         let at = state::LogPosition { term, index: log_id.index };
         let value_limit = || self.shared.read().value_limit();
@@ -785,6 +824,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if responder.is_none() {
                 memory::backpressure().await;
             }
+            self.shared.applied_messages.wait_for_capacity().await;
             payloads.fill(&mut entry, entries.size_hint().0)?;
             let log_id = entry.log_id;
             let (change, bytes, steps) = catch_panic(|| self.prepare(entry))??;

@@ -1,9 +1,9 @@
-//! The Pub/Sub messages of applied transactions, until a leader has relayed them.
+//! The Pub/Sub messages of applied commands, until a leader has sent them to other nodes.
 //!
 //! # Purpose
-//! The leader relays these messages in the order of their commits (`service::pubsub`). A follower
-//! keeps them until they arrive from the leader. If it becomes the leader first, it relays them
-//! itself. A node misses them only if the old leader had reached its successor, but not that node.
+//! The leader sends these messages in the order of their commits (`service::pubsub`). A follower
+//! keeps them for a while. If it becomes the leader meanwhile, it sends them again, because the old
+//! leader may have failed before it did.
 //!
 //! # Invariants
 //! - A message is never relayed late by more than [`MAX_AGE`], or if it is older than this process.
@@ -43,7 +43,7 @@ pub struct Committed {
     /// When this node applied it.
     pub applied_at: Instant,
     /// The term in which this node has proposed it, if it has.
-    own_term: Option<u64>,
+    pub own_term: Option<u64>,
     /// From when on it is too old for a leader of a later term.
     expires_at: Instant,
 }

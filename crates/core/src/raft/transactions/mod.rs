@@ -1,5 +1,6 @@
 //! What apply keeps for writes and transactions in flight: their outcomes, locks and messages.
 
+pub(super) mod applied_messages;
 pub(super) mod committed_messages;
 pub(super) mod kept_outcomes;
 pub(super) mod key_locks;

@@ -8,16 +8,18 @@ use bytes::Bytes;
 use crate::{
     error::{NodeRef, Result},
     raft::{AnswerRedis, RunTxns},
-    service::{Deliver, Published},
+    service::{Ctx, Deliver, Published},
 };
 
 /// Pub/Sub messages, calls and transactions between the nodes.
 #[async_trait]
 pub trait Messaging: Send + Sync + 'static {
-    /// Sends plain messages to the subscribers on all nodes, and returns once they have their place
-    /// in the order. With `awaits_delivery`, the subscribers on this node have them by then. Waits
-    /// while the queue of a node is full, unless that node is stalled or a read replica.
-    async fn publish(&self, messages: Vec<Published>, awaits_delivery: bool);
+    /// Whether the shard is at feature level 7, where plain messages bypass the log.
+    fn relays(&self) -> bool;
+
+    /// At that level, sends plain messages to all nodes, and returns once they have their place in
+    /// the order. With `awaits_delivery`, the subscribers on this node have them by then.
+    async fn relay(&self, messages: Vec<Published>, awaits_delivery: bool);
 
     /// Names the log of this shard, if a transaction may leave its messages to its commit.
     fn log_source(&self) -> Option<u64> {
@@ -28,13 +30,18 @@ pub trait Messaging: Send + Sync + 'static {
     /// revision. Returns once the subscribers on this node have them.
     async fn publish_deferred(&self, _revision: u64, _messages: Vec<Published>) {}
 
-    /// Reports that a client's transaction has committed messages at a revision of the log
+    /// Reports that a client's command has committed messages at a revision of the log
     /// `source`. With `awaits_delivery`, waits until the subscribers on this node have them.
     async fn committed_messages(&self, _source: u64, _revision: u64, _awaits_delivery: bool) {}
 
-    /// Waits, for a bounded time, until this node has delivered the messages of all commands that
-    /// it has answered.
-    async fn await_earlier_messages(&self) {}
+    /// Prepares for a subscription: waits until this node has delivered all messages that its shard
+    /// has committed, and those of all commands that this node has answered.
+    ///
+    /// # Errors
+    /// As a linearizable read.
+    async fn await_earlier_messages(&self, _ctx: Ctx) -> Result<()> {
+        Ok(())
+    }
 
     /// Registers the function that delivers messages to the subscribers on this node. Only the
     /// first call counts.

@@ -349,7 +349,11 @@ impl ClusterView for NodeView {
 
 #[async_trait]
 impl Messaging for NodeView {
-    async fn publish(&self, messages: Vec<Published>, awaits_delivery: bool) {
+    fn relays(&self) -> bool {
+        self.pubsub.relays()
+    }
+
+    async fn relay(&self, messages: Vec<Published>, awaits_delivery: bool) {
         self.pubsub.publish(messages, awaits_delivery).await;
     }
 
@@ -365,8 +369,8 @@ impl Messaging for NodeView {
         self.pubsub.committed_messages(source, revision, awaits_delivery).await;
     }
 
-    async fn await_earlier_messages(&self) {
-        self.pubsub.await_earlier_messages().await;
+    async fn await_earlier_messages(&self, ctx: Ctx) -> Result<()> {
+        self.pubsub.await_earlier_messages(ctx).await
     }
 
     fn on_published(&self, deliver: Deliver) {

@@ -82,6 +82,10 @@ impl BatchItem {
         matches!(self, Self::Write(write) if write.needs_disk_space())
     }
 
+    pub(super) fn publishes(&self) -> bool {
+        matches!(self, Self::Write(Operation::Publish(_)))
+    }
+
     /// How many operations of the command it becomes.
     pub(super) fn size(&self) -> usize {
         match self {
@@ -272,6 +276,19 @@ impl RequestBatch {
         matches!(self.operations, Operations::Writes(_))
     }
 
+    /// The channels on which the group publishes.
+    pub fn channels(&self) -> impl Iterator<Item = &Bytes> {
+        let items = match &self.operations {
+            Operations::Writes(writes) => &writes.operations[..],
+            _ => &[],
+        };
+        let messages = items.iter().flat_map(|item| match item {
+            BatchItem::Write(Operation::Publish(messages)) => &messages[..],
+            _ => &[],
+        });
+        messages.map(|one| &one.channel)
+    }
+
     /// The keys that the group may write, each with the index of its request's result.
     pub fn written_keys(&self) -> Vec<(usize, Bytes)> {
         let Operations::Writes(writes) = &self.operations else { return Vec::new() };
@@ -402,10 +419,19 @@ impl Writes {
 
     /// The same operations in groups that a full disk accepts or refuses as a whole.
     pub(super) fn by_disk_use(&self, keyspace: &KeyspaceName) -> VecDeque<RequestBatch> {
-        let grows = |index: &usize| self.operations[*index].needs_disk_space();
+        self.in_runs(keyspace, BatchItem::needs_disk_space)
+    }
+
+    /// The same operations in groups that have only Pub/Sub messages, or none.
+    pub(super) fn by_messages(&self, keyspace: &KeyspaceName) -> VecDeque<RequestBatch> {
+        self.in_runs(keyspace, BatchItem::publishes)
+    }
+
+    fn in_runs(&self, name: &KeyspaceName, kind: fn(&BatchItem) -> bool) -> VecDeque<RequestBatch> {
+        let kind = |index: &usize| kind(&self.operations[*index]);
         let indexes: Vec<_> = (0..self.operations.len()).collect();
-        let runs = indexes.chunk_by(|left, right| grows(left) == grows(right));
-        runs.flat_map(|run| self.at(run).apart(keyspace)).collect()
+        let runs = indexes.chunk_by(|left, right| kind(left) == kind(right));
+        runs.flat_map(|run| self.at(run).apart(name)).collect()
     }
 
     /// How many of the operations are Takes.

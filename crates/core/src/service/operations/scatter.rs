@@ -163,6 +163,18 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let (begun, RequestBatch { keyspace, operations }) = (Instant::now(), group);
+        // Messages pass through this node's shard, so they share a command only with its writes.
+        if let Operations::Writes(writes) = &operations
+            && writes.operations.iter().any(BatchItem::publishes)
+        {
+            if writes.operations.iter().all(BatchItem::publishes) {
+                let whole = RequestBatch { keyspace, operations };
+                return self.execute_whole(whole, value_bytes, overflow, work, ctx).await;
+            }
+            if !self.sharded().is_some_and(|router| router.has_whole(&keyspace)) {
+                return Ok(BatchResult::deferring(writes.by_messages(&keyspace)));
+            }
+        }
         // Executing the group consumes it, so keep a copy of a group that can be split.
         let copy = match &operations {
             Operations::Reads { consistency, reads, keys: 2.. } => {

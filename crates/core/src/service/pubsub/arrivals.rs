@@ -1,18 +1,15 @@
-//! Delivers the messages that arrive at this node, unless they are repeated or late.
+//! Delivers the messages that other nodes send to this one, unless they are repeated or late.
 //!
 //! # Invariants
 //! - A message is delivered only if no later one of its source has been.
-//! - A leader's message is delivered only if none of its shard with a higher rank has been.
-//! - One call is delivered at a time, so the two rules above decide the order that subscribers see.
-//! - Once a new leader has recalled the recent messages, no more of its predecessors are admitted,
-//!   unless they are repeated. So no publisher is answered for one that the new leader lacks.
+//! - One call is delivered at a time, so that rule decides the order that subscribers see.
 //! - A node that has just started may have delivered a repeated message before. It takes one only
-//!   if it has had an earlier message of that shard since.
+//!   if it has had an earlier message of that source since.
 
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -23,10 +20,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Deliver, outboxes::STALL_TIME, recent::Recent};
+use super::outboxes::STALL_TIME;
 use crate::{
-    planted::{self, Bug},
-    raft::{MessageId, Rank, Tag, Tagged},
+    raft::{MessageId, Tag, Tagged},
+    state::Published,
 };
 
 /// Each start of a node has new sources. Beyond so many, the idle ones are forgotten.
@@ -35,28 +32,16 @@ const MANY_SOURCES: usize = 4096;
 const IDLE_TIME: Duration = Duration::from_secs(600);
 
 /// For so long after its start, a node may get a repeated message that is older than the process.
-const START_TIME: Duration = Duration::from_secs(30);
+pub(super) const START_TIME: Duration = Duration::from_secs(30);
 
 /// The number and the part of a message.
 type Position = (u64, u64);
 
-/// How messages have come to this node.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Delivery {
-    /// From an outbox, so that no earlier message of their sender is still on its way.
-    InOrder,
-    /// In the leader's reply, which may have overtaken earlier messages.
-    Preview,
-}
-
 #[derive(Default)]
 pub(super) struct Arrivals {
-    subscribers: OnceLock<Deliver>,
     /// Held while a call is delivered.
     delivering: Arc<Mutex<()>>,
     admitted: parking_lot::Mutex<HighWaterMarks>,
-    /// The last admitted messages of this shard's leader. They are added under `admitted`.
-    pub(super) recent: Recent,
     /// By source: the last message that is in the inboxes of its subscribers, and since when.
     delivered: watch::Sender<BTreeMap<u64, (Position, Instant)>>,
     /// By source: the last message whose publisher on this node has not waited for its delivery.
@@ -69,89 +54,50 @@ struct HighWaterMarks {
     started: Instant,
     /// By source.
     positions: BTreeMap<u64, Position>,
-    /// By shard.
-    ranks: BTreeMap<u64, Rank>,
-    /// This node's shard, and the term of the last leader that has recalled its messages.
-    recalled: (u64, u64),
 }
 
 impl Default for HighWaterMarks {
     fn default() -> Self {
-        let (positions, ranks, recalled) = Default::default();
-        Self { started: Instant::now(), positions, ranks, recalled }
+        Self { started: Instant::now(), positions: BTreeMap::new() }
     }
 }
 
 impl HighWaterMarks {
-    /// Whether to deliver the message. If so, raises the marks.
-    fn admit(&mut self, tag: Tag) -> bool {
-        if tag.id.source == 0 || planted::has(Bug::RelayedTwice) {
-            return true;
-        }
-        if tag.shard != 0 && !self.admit_rank(tag) {
+    /// Whether to deliver the message. If so, raises the mark.
+    fn admit(&mut self, Tag { id, shard, is_repeated, .. }: Tag) -> bool {
+        // The relay judges a repeated message by its rank.
+        let may_be_known = is_repeated && shard == 0 && self.started.elapsed() <= START_TIME;
+        if may_be_known && !self.positions.contains_key(&id.source) {
             return false;
         }
-        let (mark, position) =
-            (self.positions.entry(tag.id.source).or_default(), (tag.id.number, tag.id.part));
+        let (mark, position) = (self.positions.entry(id.source).or_default(), (id.number, id.part));
         let is_next = position > *mark;
         *mark = position.max(*mark);
-        is_next
-    }
-
-    fn admit_rank(&mut self, Tag { shard, rank, is_repeated, .. }: Tag) -> bool {
-        let (own_shard, recalled_term) = self.recalled;
-        let mark = self.ranks.entry(shard).or_default();
-        let is_next = rank > *mark
-            && match is_repeated {
-                true => *mark != Rank::default() || self.started.elapsed() > START_TIME,
-                false => shard != own_shard || rank.term >= recalled_term,
-            };
-        if is_next {
-            *mark = rank;
-        }
-        is_next
-    }
-
-    /// Whether the leader's previous message has arrived.
-    fn has_predecessor(&self, Tag { shard, rank, .. }: Tag) -> bool {
-        let previous = Rank { index: rank.index.saturating_sub(1), ..rank };
-        self.ranks.get(&shard).is_some_and(|mark| *mark >= previous)
+        is_next || id.source == 0
     }
 }
 
 impl Arrivals {
-    pub(super) fn on_published(&self, deliver: Deliver) {
-        let _ = self.subscribers.set(deliver);
-    }
-
     /// Waits until the earlier calls are delivered.
     pub(super) async fn begin_delivery(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.delivering).lock_owned().await
     }
 
     /// Returns the id of the last delivered message in each run of one source.
-    pub(super) async fn deliver(
+    pub(super) async fn deliver<F: Future<Output = ()>>(
         &self,
         _delivering: OwnedMutexGuard<()>,
         mut messages: Vec<Tagged>,
-        own_shard: Option<u64>,
-        delivery: Delivery,
+        deliver: impl FnOnce(Vec<Published>) -> F,
     ) -> Vec<MessageId> {
         {
             let mut admitted = self.admitted.lock();
-            let follows = |(first, _): &Tagged| admitted.has_predecessor(*first);
-            if delivery == Delivery::Preview && !messages.first().is_some_and(follows) {
-                return Vec::new();
-            }
             messages.retain(|(tag, _)| admitted.admit(*tag));
-            let is_kept = |(tag, _): &Tagged| Some(tag.shard) == own_shard && !tag.is_repeated;
-            let runs = messages.split(|message| !is_kept(message));
-            runs.for_each(|run| self.recent.add(run));
         }
         let same_source = |one: &Tagged, next: &Tagged| one.0.id.source == next.0.id.source;
         let runs = messages.chunk_by(same_source).filter_map(<[_]>::last);
         let last_ids: Vec<_> = runs.map(|(tag, _)| tag.id).collect();
-        if let Some(deliver) = self.subscribers.get().filter(|_| !messages.is_empty()) {
+        if !messages.is_empty() {
             deliver(messages.into_iter().map(|(_, message)| message).collect()).await;
         }
         self.is_stalled.store(false, Relaxed);
@@ -164,12 +110,6 @@ impl Arrivals {
             }
         });
         last_ids
-    }
-
-    /// Stops admitting the messages that this shard's leaders before `term` send.
-    pub(super) fn fence(&self, own_shard: u64, term: u64) {
-        let recalled = &mut self.admitted.lock().recalled;
-        *recalled = (own_shard, term.max(recalled.1));
     }
 
     /// Waits for a message now if it `is_heard`, and otherwise leaves that to the next subscriber.
@@ -220,57 +160,19 @@ fn contains(delivered: &BTreeMap<u64, (Position, Instant)>, id: MessageId) -> bo
 mod tests {
     use super::*;
 
-    /// The tag of a message of shard 1, which has a source of its own.
-    fn ranked(term: u64, index: u64, is_repeated: bool) -> Tag {
-        let id = MessageId { source: 100 * term + index, number: 1, part: 0 };
-        Tag { id, shard: 1, rank: Rank { term, index }, is_repeated }
-    }
-
-    #[test]
-    fn after_a_recall_only_repeated_messages_of_earlier_leaders_are_admitted() {
-        let mut marks = HighWaterMarks::default();
-        assert!(marks.admit(ranked(1, 1, false)));
-        marks.recalled = (1, 2);
-        assert!(!marks.admit(ranked(1, 2, false)));
-        assert!(marks.admit(ranked(1, 3, true)) && !marks.admit(ranked(1, 2, true)));
-        assert!(marks.admit(ranked(2, 1, false)) && !marks.admit(ranked(1, 4, true)));
-    }
-
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_has_just_started_takes_no_repeated_message() {
+    async fn a_message_that_is_repeated_or_late_is_dropped() {
         let mut marks = HighWaterMarks::default();
-        assert!(!marks.admit(ranked(1, 1, true)) && !marks.admit(ranked(1, 2, true)));
+        let mut admit = |source, number, is_repeated| {
+            let id = MessageId { source, number, part: 0 };
+            marks.admit(Tag { id, is_repeated, ..Tag::default() })
+        };
+        assert!(!admit(7, 1, true), "the node may have delivered it before its start");
+        assert!(admit(7, 2, false) && !admit(7, 2, true), "a new leader has sent it again");
+        assert!(admit(7, 4, true) && !admit(7, 3, false), "a later one has overtaken it");
+        assert!(admit(0, 0, false) && admit(0, 0, false), "an earlier release has sent them");
         tokio::time::advance(2 * START_TIME).await;
-        assert!(marks.admit(ranked(1, 3, true)));
-    }
-
-    #[tokio::test]
-    async fn a_preview_overtakes_no_message() {
-        let arrivals = Arrivals::default();
-        let delivers = async |index, delivery| {
-            let message = (ranked(1, index, false), crate::state::Published::copied(b"news", b""));
-            let delivering = arrivals.begin_delivery().await;
-            !arrivals.deliver(delivering, vec![message], Some(1), delivery).await.is_empty()
-        };
-        assert!(delivers(1, Delivery::InOrder).await && !delivers(3, Delivery::Preview).await);
-        assert!(delivers(2, Delivery::Preview).await && !delivers(2, Delivery::InOrder).await);
-        assert!(delivers(3, Delivery::InOrder).await);
-    }
-
-    #[test]
-    fn a_message_that_is_repeated_or_late_is_dropped() {
-        let (mut marks, mut index) = (HighWaterMarks::default(), 0);
-        let mut admit = |source, number, term| {
-            let (id, shard) = (MessageId { source, number, part: 0 }, u64::from(term > 0));
-            index += 1;
-            marks.admit(Tag { id, shard, rank: Rank { term, index }, is_repeated: false })
-        };
-        assert!(admit(7, 1, 1) && admit(8, 1, 1));
-        assert!(!admit(7, 1, 0), "its own node has sent it again");
-        assert!(admit(7, 3, 0) && !admit(7, 2, 1), "a later one has overtaken it");
-        assert!(admit(7, 4, 2) && !admit(8, 2, 1), "its leader has a successor");
-        assert!(admit(8, 2, 2), "the successor has relayed it");
-        assert!(admit(0, 0, 0) && admit(0, 0, 0), "an earlier release has sent them");
+        assert!(admit(8, 1, true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,74 +1,66 @@
-//! Pub/Sub between nodes: the leader of a shard gives its messages one order.
+//! Pub/Sub between nodes: a shard's log gives its messages their order, and their copies.
 //!
 //! # Flow
 //! ```text
-//!   PUBLISH at any node --- `submission` ---+
-//!                                           v
-//!   transaction --- log --- apply ---> `sequencer` --- `outboxes` ---> `arrivals`
-//!                                      of the leader                   of every node
+//!   PUBLISH, or a transaction --- log --- apply on each node ---> its subscribers
+//!                                            |
+//!                                            +--- `outboxes` ---> `arrivals` of each node
+//!                                                 of the leader   of the other shards
 //! ```
-//! A subscriber may be connected to any node of any shard, so each message goes to all of them,
-//! and a node without subscribers drops it. A plain message needs no log entry: nobody reads it
-//! later, and it would cost a sync on every node. Without a leader, the publisher's node sends it
-//! to all nodes itself.
 //!
 //! # Invariants
-//! - A publisher gets its reply only once its messages have their place in the order. That is the
-//!   commit for a transaction. For a plain message, it is the arrival at the publisher's own node,
-//!   so that the leader never has the only copy. After a failover, `recent` gives it to the others.
-//! - A message may be sent again, by its own node or by the next leader. Its [`MessageId`] lets
-//!   each node deliver it at most once, and never after a later one.
+//! - A subscriber gets the messages of the entries that its node applies after the subscription.
+//!   The subscription waits for a read index, so no earlier commit is among them.
+//! - A new leader passes the recent messages to the other shards again. Their [`MessageId`] lets
+//!   each node there deliver them at most once, and never after a later one.
 //!
 //! # Not here
-//! The subscribers (`api::redis`).
+//! The subscribers (`api::redis`). Feature level 7, at which the leader relays messages (`relay`).
 
 mod arrivals;
 mod outboxes;
-mod recent;
-mod sequencer;
-mod submission;
+mod relay;
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
+use std::sync::{
+    Arc, OnceLock, Weak,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use futures::FutureExt;
-use tokio::time::sleep;
+use futures::{FutureExt, future::BoxFuture};
+use tokio::time::timeout;
 
 use self::{
-    arrivals::{Arrivals, Delivery},
-    outboxes::Outboxes,
-    sequencer::Sequencer,
-    submission::Lanes,
+    arrivals::Arrivals,
+    outboxes::{Outboxes, STALL_TIME},
+    relay::Relay,
 };
-use super::{Published, Router};
+use super::{Ctx, Published, Router};
 use crate::{
     error::{Error, NodeRef, Result},
     planted::{self, Bug},
-    raft::{MessageCall, MessageId, PeerHost, Purpose, Tagged},
+    raft::{Committed, Delivered, MessageCall, MessageId, Node, PeerHost, Purpose, Tag, Tagged},
+    state::{Messages, PUBLISH_LEVEL},
 };
 
 /// Delivers messages to the subscribers on this node.
-pub type Deliver =
-    Box<dyn Fn(Vec<Published>) -> futures::future::BoxFuture<'static, ()> + Send + Sync>;
+pub type Deliver = Box<dyn Fn(Delivered) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The `part` of a transaction's last message, so that a publisher can wait for all of them.
+/// The `part` of a command's last message, so that a publisher can wait for all of them.
 const LAST_PART: u64 = u64::MAX;
-/// How often a publisher checks what it waits for: a leader, its life, or an outbox.
-const POLL: Duration = Duration::from_millis(20);
 
 /// This node's part of Pub/Sub.
 pub struct PubSub {
     host: Arc<PeerHost>,
     router: Arc<Router>,
-    lanes: Lanes,
-    sequencer: Sequencer,
+    subscribers: OnceLock<Deliver>,
     outboxes: Outboxes,
     arrivals: Arrivals,
+    relay: Relay,
+    /// Whether this node has applied [`PUBLISH_LEVEL`].
+    has_level: AtomicBool,
 }
 
-/// A node that gets messages.
+/// A node that gets messages. Only the relay sends them to the nodes of this shard.
 #[derive(Clone)]
 enum Recipient {
     This,
@@ -85,9 +77,28 @@ impl PubSub {
                 let this = this.upgrade().ok_or(Error::Shutdown);
                 async move { this?.answer(from, call).await }.boxed()
             }));
-            let (lanes, sequencer, outboxes, arrivals) = Default::default();
-            Self { host, router, lanes, sequencer, outboxes, arrivals }
+            let (subscribers, outboxes, arrivals, relay, has_level) = Default::default();
+            Self { host, router, subscribers, outboxes, arrivals, relay, has_level }
         })
+    }
+
+    /// Delivers the messages of this node's log. Runs until the task is aborted.
+    pub async fn run(self: Arc<Self>, node: Arc<Node>) {
+        let Some(source) = self.shard() else { return };
+        let own = node.state().applied_messages().deliver(|item| self.deliver_here(item));
+        // Tasks of their own would outlive an abort.
+        tokio::join!(own, self.pass_on(&node, source), self.run_relay(&node, source));
+    }
+
+    /// As [`Messaging::relays`](super::Messaging::relays).
+    pub(super) fn relays(&self) -> bool {
+        let Some(node) = self.host.node().filter(|_| !self.has_level.load(Relaxed)) else {
+            return false;
+        };
+        let machine = node.state().read();
+        let has_level = machine.feature_level() >= PUBLISH_LEVEL;
+        self.has_level.store(has_level, Relaxed);
+        machine.is_open() && !has_level
     }
 
     /// The source of the messages in this shard's log. `None` until the node has joined.
@@ -101,48 +112,53 @@ impl PubSub {
     }
 
     pub(super) fn on_published(&self, deliver: Deliver) {
-        self.arrivals.on_published(deliver);
+        drop(self.subscribers.set(deliver));
+    }
+
+    async fn deliver_here(&self, item: Delivered) {
+        let Some(deliver) = self.subscribers.get() else { return };
+        if let (true, Delivered::Logged(all)) = (planted::has(Bug::RelayedTwice), &item) {
+            deliver(Delivered::Logged(all.clone())).await;
+        }
+        deliver(item).await;
     }
 
     /// As [`Messaging::committed_messages`](super::Messaging::committed_messages).
-    pub(super) async fn committed_messages(
-        &self,
-        source: u64,
-        revision: u64,
-        awaits_delivery: bool,
-    ) {
-        let last = MessageId { source, number: revision, part: LAST_PART };
-        self.arrivals.expect(last, awaits_delivery).await;
+    pub(super) async fn committed_messages(&self, source: u64, revision: u64, is_heard: bool) {
+        if Some(source) != self.shard() || self.relays() {
+            let last = MessageId { source, number: revision, part: LAST_PART };
+            self.arrivals.expect(last, is_heard).await;
+        } else if let Some(state) = self.host.node().filter(|_| is_heard).map(|node| node.state())
+            && timeout(STALL_TIME, state.wait_revision(revision)).await.is_ok()
+        {
+            state.applied_messages().flush().await;
+        }
     }
 
     /// As [`Messaging::await_earlier_messages`](super::Messaging::await_earlier_messages).
-    pub(super) async fn await_earlier_messages(&self) {
+    pub(super) async fn await_earlier_messages(&self, ctx: Ctx) -> Result<()> {
+        let applied = self.router.node()?.state().applied_messages();
+        applied.expect_subscriber();
+        if !self.relays() && !planted::has(Bug::EarlySubscription) {
+            self.router.check_fence()?;
+            self.router.catch_up(ctx).await?;
+        }
         self.arrivals.wait_for_expected().await;
+        applied.flush().await;
+        Ok(())
     }
 
     /// Handles a call of the node with the Raft id `from`. Returns the messages for the reply.
     async fn answer(self: &Arc<Self>, from: u64, call: MessageCall) -> Result<Vec<Tagged>> {
-        match call.purpose {
-            Purpose::Deliver => self.deliver(call.messages, Delivery::InOrder).await,
-            Purpose::Recall { term } => return Ok(self.recall(term)),
-            Purpose::Order if call.messages.is_empty() => {
-                let last = self.sequence(call).await?;
-                while !self.outboxes.has_sent(from, last) {
-                    sleep(POLL).await;
-                }
-            }
-            Purpose::Order | Purpose::Deferred { .. } => {
-                self.sequence(call).await?;
-                // The messages may wait for the end of a call, which would be another round trip.
-                if self.host.peers().round_trips().are_slow() {
-                    return Ok(self.outboxes.preview(from));
-                }
-            }
+        if call.purpose != Purpose::Deliver {
+            return self.answer_relay(from, call).await;
         }
+        self.deliver(call.messages, false).await;
         Ok(Vec::new())
     }
 
-    async fn deliver(self: &Arc<Self>, messages: Vec<Tagged>, delivery: Delivery) {
+    /// Delivers the messages that another node has sent. Only the relay has previews.
+    async fn deliver(self: &Arc<Self>, mut messages: Vec<Tagged>, is_preview: bool) {
         // Other shards probe a node with an empty call, which must not wait for subscribers.
         if messages.is_empty() {
             return;
@@ -150,30 +166,34 @@ impl PubSub {
         let (this, delivering) = (Arc::clone(self), self.arrivals.begin_delivery().await);
         // Admitted messages are not admitted again, so their delivery must outlive its caller.
         let finished = tokio::spawn(async move {
-            let shard = this.shard();
-            let delivered = this.arrivals.deliver(delivering, messages, shard, delivery).await;
-            if let Some(node) = this.host.node()
-                && let Some(last) = delivered.iter().rfind(|id| Some(id.source) == shard)
-            {
-                let complete = last.number.saturating_sub(u64::from(last.part != LAST_PART));
-                node.state().committed_messages().relayed(complete);
-            }
+            this.admit_relayed(&mut messages, is_preview);
+            let deliver = |all| this.deliver_here(Delivered::Sent(all));
+            let delivered = this.arrivals.deliver(delivering, messages, deliver).await;
+            this.note_relayed(&delivered);
         });
         drop(finished.await);
     }
 
-    /// Queues messages for all nodes. Waits while the outbox of a voter or a learner is full.
-    async fn fan_out(self: &Arc<Self>, messages: &[Tagged]) {
-        if messages.is_empty() {
-            return;
+    /// Passes the messages of this shard's log to the other shards, while this node leads.
+    async fn pass_on(self: &Arc<Self>, node: &Node, source: u64) {
+        let committed = node.state().messages_for_shards();
+        loop {
+            committed.wanted().await;
+            while let Some(term) = node.led_term()
+                && let Some(Committed { revision, messages, own_term, .. }) =
+                    committed.take(u64::MAX, term)
+            {
+                let Messages::Logged(messages) = messages else { continue };
+                let mut messages = of_command(source, revision, messages);
+                messages.iter_mut().for_each(|(tag, _)| tag.is_repeated = own_term != Some(term));
+                self.fan_out(&messages, Vec::new()).await;
+            }
         }
-        // With each node's Raft id, and whether it is a read replica.
-        let me = self.host.peers().local_node().raft_id;
-        let mut all = vec![(me, Recipient::This, false)];
-        let members = self.host.node().map(|node| node.other_members()).unwrap_or_default();
-        all.extend(
-            members.into_iter().map(|(to, replica)| (to.id, Recipient::Member(to), replica)),
-        );
+    }
+
+    /// Queues messages for the nodes of the other shards, and for those in `all`. Each has its Raft
+    /// id, and whether it is a read replica. Waits while the outbox of any other node is full.
+    async fn fan_out(self: &Arc<Self>, messages: &[Tagged], mut all: Vec<(u64, Recipient, bool)>) {
         if self.router.are_several() {
             let others = self.router.other_members().into_iter();
             all.extend(others.map(|(id, replica)| (id, Recipient::OfOtherShard(id), replica)));
@@ -206,12 +226,9 @@ impl PubSub {
     }
 }
 
-/// Tags the messages of the transaction with this revision.
-fn of_transaction(source: u64, revision: u64, messages: Vec<Published>) -> Vec<Tagged> {
+/// Tags the messages of the command with this revision.
+fn of_command(source: u64, revision: u64, messages: Vec<Published>) -> Vec<Tagged> {
     let parts = (1..messages.len() as u64).chain([LAST_PART]);
     let id = |part| MessageId { source, number: revision, part };
-    parts
-        .map(|part| crate::raft::Tag { id: id(part), ..Default::default() })
-        .zip(messages)
-        .collect()
+    parts.map(|part| Tag { id: id(part), ..Default::default() }).zip(messages).collect()
 }

@@ -1,4 +1,4 @@
-//! Pub/Sub messages on their way to the subscribers on each node.
+//! Pub/Sub messages on their way to the subscribers on other nodes.
 //!
 //! # Invariants
 //! - Each node has an outbox of its own, with a limit in bytes. While it is full, publishers wait

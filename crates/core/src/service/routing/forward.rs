@@ -100,6 +100,12 @@ impl Router {
         if machine.is_open() { needs.into().check(&machine) } else { Err(Rejection::NotOpen) }
     }
 
+    /// Whether this shard serves a keyspace that is not spread, by the state of this node.
+    pub(crate) fn has_whole(&self, keyspace: &crate::service::KeyspaceName) -> bool {
+        let is_here = |id| self.partition_map(id).is_none() && self.serves(id).is_ok();
+        self.id_of(keyspace).is_some_and(is_here)
+    }
+
     /// Waits until this node has applied all that its shard has acknowledged.
     pub(crate) async fn catch_up(&self, ctx: Ctx) -> Result<()> {
         self.local()?.read(Query::Limits, Consistency::Linearizable, ctx).await.map(drop)

@@ -73,6 +73,10 @@ impl Routed {
                 Operation::SetLimits { .. } | Operation::RaiseRevision(_) if self.forwards => {
                     router.write_everywhere(command, ctx).boxed().await
                 }
+                _ if command.operation.only_publishes() => {
+                    router.check_fence()?;
+                    router.local()?.write(command, ctx).await
+                }
                 _ => router.local()?.write(command, ctx).await,
             };
         }

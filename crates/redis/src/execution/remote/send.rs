@@ -118,7 +118,7 @@ impl Client {
             Ok((classes, this.send(partition, message).await?))
         };
         let sent: Vec<Result<_>> = join_all(pieces.into_iter().map(send)).await;
-        let (mut messages, mut commits) = (Vec::new(), Vec::new());
+        let mut commits = Vec::new();
         // Record each result: costs, metrics, written keys, and Pub/Sub messages of scripts.
         let mut note = |(classes, result): (Vec<CostClass>, TxnResult)| {
             let mut replies = RemoteReplies::decode(&result.answer);
@@ -130,17 +130,23 @@ impl Client {
                 self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());
             }
             self.committed(result.revision, &replies.script_calls, &replies.written);
-            messages.append(&mut replies.messages);
             if !replies.logged.channels.is_empty() {
                 commits.push((std::mem::take(&mut replies.logged), result.revision));
             }
             replies
         };
-        let replies = sent.into_iter().map(|one| one.map(&mut note)).collect();
+        let mut replies: Vec<_> = sent.into_iter().map(|one| one.map(&mut note)).collect();
         for (logged, revision) in commits {
             self.await_messages(&logged, revision).await;
         }
-        self.publish_all(messages).await;
+        // The commands of a piece with such messages have used no key, so they fail with them.
+        for piece in &mut replies {
+            if let Ok(done) = piece
+                && let Err(error) = self.publish_all(std::mem::take(&mut done.messages)).await
+            {
+                *piece = Err(error);
+            }
+        }
         replies
     }
 

@@ -28,6 +28,7 @@ use tokio::task::yield_now;
 use super::{
     fanout::Fanout,
     inbox::{BACKLOG_BYTES, Delivery, Inbox, Message},
+    invalidations::INVALIDATION_CHANNEL,
     subscriptions::Subscriptions,
 };
 use crate::{
@@ -36,7 +37,7 @@ use crate::{
     memory,
     node::pacing,
     protocol::reply::Reply,
-    service::{Access, Published, RoleId},
+    service::{Access, Delivered, Published, RoleId},
     state::{DEFAULT_KEYSPACE_NAME, Extent, MAX_KEY_BYTES, Right},
     values::pattern::Pattern,
 };
@@ -360,34 +361,46 @@ impl Channels {
         count
     }
 
-    /// Delivers a message once the node has sent the backlog of its subscribers. Queueing is faster
-    /// than sending, so a burst would otherwise overflow the inboxes of prompt subscribers.
-    async fn deliver_paced(&self, published: &Published, pauses: &mut BurstPauses) {
-        let notice = Notice::published(published);
-        pauses.0 = pauses.0.saturating_sub(published.message.len() / BYTES_PER_PAUSE);
-        let bytes = self.topics.lock().bytes_of_work(&published.channel);
-        if pacing::is_over(1 + bytes / 1024) {
-            yield_now().await;
-        }
-        let has_backlog = |topics: &Topics| {
-            offload(bytes, || topics.matching(&notice).any(|(_, all)| is_draining(all)))
+    /// Delivers what the service has for the subscribers on this node.
+    ///
+    /// Queueing is faster than sending. So the messages of a call wait while the node sends a
+    /// backlog, which slows the caller down. Those of the log wait for no subscriber.
+    pub(crate) async fn receive(self: Arc<Self>, item: Delivered) {
+        let (messages, mut pauses) = match item {
+            Delivered::Logged(messages) => (messages, None),
+            Delivered::Sent(messages) => (messages, Some(BurstPauses::default())),
+            Delivered::Gap => return self.lose_messages(),
         };
-        self.pace(pauses, has_backlog).await;
-        self.deliver(&notice);
+        for mut published in messages {
+            if !self.has_subscribers([&published.channel]) {
+                continue;
+            }
+            let bytes = self.topics.lock().bytes_of_work(&published.channel);
+            if pacing::is_over(1 + bytes / 1024) {
+                yield_now().await;
+            }
+            if let Some(pauses) = &mut pauses {
+                // A slow subscriber must not retain the buffer of the whole call.
+                if published.message.len() < BACKLOG_BYTES {
+                    published = Published::copied(&published.channel, &published.message);
+                }
+                pauses.0 = pauses.0.saturating_sub(published.message.len() / BYTES_PER_PAUSE);
+                let notice = Notice::published(&published);
+                let has_backlog = |topics: &Topics| {
+                    offload(bytes, || topics.matching(&notice).any(|(_, all)| is_draining(all)))
+                };
+                self.pace(pauses, has_backlog).await;
+            }
+            self.deliver(&Notice::published(&published));
+        }
     }
 
-    /// The same for the messages in a call.
-    pub(crate) async fn deliver_relayed(self: Arc<Self>, messages: Vec<Published>) {
-        let mut pauses = BurstPauses::default();
-        for Published { channel, message } in messages {
-            if self.has_subscribers([&channel]) {
-                // A slow subscriber must not retain the buffer of the whole call.
-                let published = match message.len() < BACKLOG_BYTES {
-                    true => Published::copied(&channel, &message),
-                    false => Published { channel, message },
-                };
-                self.deliver_paced(&published, &mut pauses).await;
-            }
+    /// Ends the connections that may have missed published messages. Client-side caching reports
+    /// its own gaps.
+    fn lose_messages(&self) {
+        let topics = self.topics.lock();
+        for (_, all) in topics.all().filter(|(name, _)| *name != INVALIDATION_CHANNEL) {
+            all.values().for_each(|inbox| inbox.close("this node has caught up from a snapshot"));
         }
     }
 
@@ -688,7 +701,7 @@ mod tests {
         let other = subscriber(&channels, 2, Kind::Channel, b"news");
         let mut messages = vec![Published::copied(b"flood", &[0; 500_000]); 100];
         messages.push(Published::copied(b"news", b"hello"));
-        channels.deliver_relayed(messages).await;
+        channels.receive(Delivered::Sent(messages)).await;
         assert_eq!((other.inbox.take(usize::MAX).len(), begun.elapsed()), (1, Duration::ZERO));
     }
 

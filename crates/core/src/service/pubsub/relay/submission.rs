@@ -20,14 +20,14 @@ use tokio::{
 };
 
 use super::{
-    LAST_PART, POLL, PubSub,
-    arrivals::Delivery,
-    of_transaction,
-    outboxes::{STALL_TIME, bytes_of, calls},
+    super::{
+        LAST_PART, PubSub, of_command,
+        outboxes::{STALL_TIME, bytes_of, calls},
+    },
+    POLL,
 };
 use crate::{
     error::{Error, NodeRef, Result},
-    planted::{self, Bug},
     raft::{MessageCall, MessageId, Node, Purpose, Tag, Tagged},
     service::Published,
 };
@@ -98,7 +98,7 @@ impl Lanes {
 }
 
 impl PubSub {
-    /// As [`Messaging::publish`](crate::service::Messaging::publish).
+    /// As [`Messaging::relay`](crate::service::Messaging::relay).
     pub(in crate::service) async fn publish(
         self: &Arc<Self>,
         messages: Vec<Published>,
@@ -107,12 +107,12 @@ impl PubSub {
         let is_far = |node: &Arc<Node>| !node.is_leader() && node.peers().round_trips().are_slow();
         let wants_own =
             self.host.node().is_some_and(is_far) && Published::bytes_of(&messages) <= SMALL_BYTES;
-        let last = match wants_own.then(|| self.lanes.own.try_acquire().ok()).flatten() {
+        let last = match wants_own.then(|| self.relay.lanes.own.try_acquire().ok()).flatten() {
             Some(_permit) => {
-                let mut lane = self.lanes.idle.lock().pop().unwrap_or_else(Lane::new);
+                let mut lane = self.relay.lanes.idle.lock().pop().unwrap_or_else(Lane::new);
                 self.submit_plain(lane.tag(messages)).await;
                 let last = lane.0;
-                self.lanes.idle.lock().push(lane);
+                self.relay.lanes.idle.lock().push(lane);
                 last
             }
             None => self.join_shared_lane(messages).await,
@@ -124,7 +124,7 @@ impl PubSub {
     async fn join_shared_lane(self: &Arc<Self>, messages: Vec<Published>) -> MessageId {
         let (publisher, submitted) = oneshot::channel();
         let last = {
-            let mut shared = self.lanes.shared.lock();
+            let mut shared = self.relay.lanes.shared.lock();
             let messages = shared.lane.tag(messages);
             shared.messages.extend(messages);
             shared.publishers.push(publisher);
@@ -141,7 +141,7 @@ impl PubSub {
     async fn drain_shared_lane(self: Arc<Self>) {
         loop {
             let (messages, _publishers) = {
-                let mut shared = self.lanes.shared.lock();
+                let mut shared = self.relay.lanes.shared.lock();
                 if shared.publishers.is_empty() {
                     return shared.is_sending = false;
                 }
@@ -155,10 +155,7 @@ impl PubSub {
         for messages in calls(&messages) {
             if self.log_source().is_none() || !self.submit(Purpose::Order, messages).await {
                 self.repeat_recent().await;
-                self.fan_out(messages).await;
-            }
-            if planted::has(Bug::RelayedTwice) {
-                self.fan_out(messages).await;
+                self.relay(messages).await;
             }
         }
     }
@@ -170,7 +167,7 @@ impl PubSub {
         messages: Vec<Published>,
     ) {
         let Some(source) = self.shard() else { return };
-        let messages = of_transaction(source, revision, messages);
+        let messages = of_command(source, revision, messages);
         // An empty call waits for the place, so that large ones do not wait in the leader's memory.
         let first = (bytes_of(&messages) > 4 * SMALL_BYTES).then_some(&[][..]);
         let all: Vec<_> = first.into_iter().chain(calls(&messages)).collect();
@@ -184,7 +181,7 @@ impl PubSub {
                 if self.host.node().is_some_and(|node| node.live_leader().is_none()) {
                     self.repeat_recent().await;
                 }
-                self.fan_out(messages).await;
+                self.relay(messages).await;
             }
         }
         self.arrivals.wait_for(MessageId { source, number: revision, part: LAST_PART }).await;
@@ -193,7 +190,7 @@ impl PubSub {
     /// Returns whether a leader has relayed the messages.
     async fn submit(self: &Arc<Self>, purpose: Purpose, messages: &[Tagged]) -> bool {
         let Some(node) = self.host.node() else { return false };
-        self.lanes.repeat(|| self.submit_once(node, purpose, messages)).await
+        self.relay.lanes.repeat(|| self.submit_once(node, purpose, messages)).await
     }
 
     async fn submit_once(
@@ -255,7 +252,7 @@ impl PubSub {
         if !preview.is_empty() {
             // It has messages of other publishers, so it goes on if this one leaves.
             let this = Arc::clone(self);
-            tokio::spawn(async move { this.deliver(preview, Delivery::Preview).await });
+            tokio::spawn(async move { this.deliver(preview, true).await });
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{
+use super::super::{
     PubSub,
     outboxes::{STALL_TIME, bytes_of, portions},
 };
@@ -114,8 +114,8 @@ impl PubSub {
     /// Frees old messages, and repeats the others once the leader is lost. Never returns.
     pub(super) async fn watch_recent(self: &Arc<Self>, node: &Node) {
         loop {
-            self.arrivals.recent.filled.notified().await;
-            while self.arrivals.recent.expire() {
+            self.relay.recent.filled.notified().await;
+            while self.relay.recent.expire() {
                 sleep(CHECK_PERIOD).await;
                 if node.live_leader().is_none() {
                     self.repeat_recent().await;
@@ -126,8 +126,8 @@ impl PubSub {
 
     /// Returns the recent messages for the new leader of `term`.
     pub(super) fn recall(&self, term: u64) -> Vec<Tagged> {
-        self.arrivals.fence(self.shard().unwrap_or_default(), term);
-        self.arrivals.recent.after(Rank::default())
+        self.relay.ranks.lock().fence(self.shard().unwrap_or_default(), term);
+        self.relay.recent.after(Rank::default())
     }
 
     /// As the new leader, repeats the recent messages of all members to all nodes.
@@ -152,14 +152,14 @@ impl PubSub {
         messages.extend(join_all(replies).await.into_iter().flatten().flatten());
         messages.sort_by_key(|(tag, _)| tag.rank);
         messages.dedup_by_key(|(tag, _)| tag.rank);
-        self.fan_out(&messages).await;
+        self.relay(&messages).await;
     }
 
     /// Queues the recent messages for all nodes, unless this node has done so before.
     pub(super) async fn repeat_recent(self: &Arc<Self>) {
-        let mut repeated = self.arrivals.recent.repeated.lock().await;
-        let recent = self.arrivals.recent.after(*repeated);
-        self.fan_out(&recent).await;
+        let mut repeated = self.relay.recent.repeated.lock().await;
+        let recent = self.relay.recent.after(*repeated);
+        self.relay(&recent).await;
         *repeated = recent.last().map_or(*repeated, |(tag, _)| tag.rank);
     }
 }

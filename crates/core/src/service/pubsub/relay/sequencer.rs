@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{PubSub, of_transaction};
+use super::super::{PubSub, of_command};
 use crate::{
     admission::transfer_time,
     error::{Error, Result},
@@ -38,7 +38,7 @@ struct Submission {
 /// The queue of submissions. Each has a publisher that waits, which bounds it.
 pub(super) struct Sequencer {
     queue: mpsc::UnboundedSender<Submission>,
-    /// Taken by [`PubSub::run`].
+    /// Taken by `run_relay`.
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Submission>>>,
 }
 
@@ -50,7 +50,7 @@ impl Default for Sequencer {
 }
 
 /// The state of the task that relays.
-struct Relay {
+struct RelayTask {
     pubsub: Arc<PubSub>,
     receiver: mpsc::UnboundedReceiver<Submission>,
     waiting: Vec<Submission>,
@@ -73,27 +73,26 @@ impl PubSub {
             let _ = timeout(APPLY_TIMEOUT, node.state().wait_applied(committed - 1)).await;
         }
         let (relayed, is_relayed) = oneshot::channel();
-        drop(self.sequencer.queue.send(Submission { call, relayed, is_due: false }));
+        drop(self.relay.sequencer.queue.send(Submission { call, relayed, is_due: false }));
         is_relayed.await.map_err(|_| refused())
     }
 
-    /// Relays all messages of the shard while this node leads. Runs until the task is aborted.
-    pub async fn run(self: Arc<Self>, node: Arc<Node>) {
-        let receiver = self.sequencer.receiver.lock().take();
-        let Some((receiver, shard)) = receiver.zip(self.shard()) else { return };
+    /// Relays all messages of the shard while this node leads.
+    pub(in super::super) async fn run_relay(self: &Arc<Self>, node: &Node, shard: u64) {
+        let Some(receiver) = self.relay.sequencer.receiver.lock().take() else { return };
         let (waiting, last) = Default::default();
-        let relay = Relay { pubsub: Arc::clone(&self), receiver, waiting, shard, last };
-        tokio::join!(relay.run(&node), self.watch_recent(&node));
+        let task = RelayTask { pubsub: Arc::clone(self), receiver, waiting, shard, last };
+        tokio::join!(task.run(node), self.watch_recent(node));
     }
 }
 
-impl Relay {
+impl RelayTask {
     async fn run(mut self, node: &Node) {
         loop {
             if self.waiting.is_empty() {
                 tokio::select! {
                     _ = self.receiver.recv_many(&mut self.waiting, usize::MAX) => {}
-                    () = node.state().committed_messages().wanted() => {}
+                    () = node.state().messages_for_relay().wanted() => {}
                 }
             }
             match node.led_term() {
@@ -110,13 +109,13 @@ impl Relay {
             self.pubsub.take_over(node, term).await;
         }
         self.waiting.iter_mut().for_each(|one| one.is_due = true);
-        let committed = node.state().committed_messages();
+        let committed = node.state().messages_for_relay();
         let last = committed.last().unwrap_or(0);
         while let Some(Committed { revision, messages, applied_at, .. }) =
             committed.take(last, term)
         {
             match messages {
-                Messages::Logged(all) => self.send(of_transaction(self.shard, revision, all)).await,
+                Messages::Logged(all) => self.send(of_command(self.shard, revision, all)).await,
                 Messages::Deferred => self.fill_place(revision, applied_at).await,
             }
         }
@@ -165,6 +164,6 @@ impl Relay {
             self.last.index += 1;
             (tag.shard, tag.rank) = (self.shard, self.last);
         }
-        self.pubsub.fan_out(&messages).await;
+        self.pubsub.relay(&messages).await;
     }
 }
