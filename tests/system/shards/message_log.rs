@@ -64,7 +64,11 @@ async fn a_snapshot_ends_the_connections_of_subscribers() {
     let (filler, status) = ("x".repeat(100_000), async || all.shards[0].status(leader).await);
     let stopped_at = status().await.unwrap().last_log_index;
     // The sockets of the stopped node take some entries too.
-    while status().await.unwrap().first_log_index < stopped_at + 100 {
+    for sent in 0.. {
+        if status().await.unwrap().first_log_index >= stopped_at + 100 {
+            break;
+        }
+        assert!(sent < 5000, "the leader does not purge its log");
         client.try_words(&["PUBLISH", "other", &filler]).await.unwrap();
     }
     signal("CONT", nodes[behind].pid());
