@@ -104,6 +104,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::OverfullKeyspace => judges(Judge::Eviction) && !plan.moves_keyspaces(),
         Bug::EmptyAdoption => judges(Judge::Adoption),
         Bug::IgnoredWatch => judges(Judge::Transactions),
+        Bug::RenumberedKey => judges(Judge::Rewrites),
         Bug::LateExpiry => judges(Judge::Expiry),
         Bug::UnorderedMessages => judges(Judge::Messages) && has_copies && plan.keeps_owners(),
         Bug::AbandonedPop => plan.drills && judges(Judge::Workers),

@@ -20,7 +20,7 @@ use super::{
     eviction::{self, Bound},
     list_searches, locks, messages, pages, pending, pick, pipelines, places,
     plan::Plan,
-    renewals, roles,
+    renewals, rewrites, roles,
     scripts::{Endpoint, Scripts},
     transactions,
     values::Values,
@@ -97,6 +97,8 @@ pub enum Judge {
     Adoption,
     /// All pages of a scan show one revision.
     Pages,
+    /// `SCAN` returns the keys that another client rewrites meanwhile.
+    Rewrites,
     /// `COPY` and `MOVE` lose no element.
     Copies,
     /// The numbered databases evict each other's keys, and share one max memory.
@@ -302,6 +304,9 @@ impl Judges {
             Judge::Pages => {
                 let step = pages::judge(socket(), [self.client(), self.client()]);
                 timeout(3 * ATTEMPT, step).await.ok()?
+            }
+            Judge::Rewrites => {
+                timeout(5 * ATTEMPT, rewrites::judge(socket(), socket())).await.ok()?
             }
             Judge::Copies => timeout(5 * ATTEMPT, copies::judge(socket(), socket())).await.ok()?,
             Judge::Databases => databases::judge(self.client(), self.noise()).await,

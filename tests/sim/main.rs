@@ -39,6 +39,7 @@ mod plan;
 mod progress;
 mod recovery;
 mod renewals;
+mod rewrites;
 mod rig;
 mod roles;
 mod scripts;

@@ -153,6 +153,7 @@ impl Plan {
         }
         let renews = random_ratio(1, if plan.moves_keyspaces() { 2 } else { 6 });
         plan.judges.extend((renews && !plan.recoveries).then_some(Judge::Renewals));
+        plan.judges.extend((random_ratio(1, 3) && !plan.recoveries).then_some(Judge::Rewrites));
         plan
     }
 

@@ -131,6 +131,8 @@ pub enum Bug {
     UnmovedRenewals,
     /// A new leader answers reads before it has applied an entry of its own term.
     EarlyReads,
+    /// A key that a transaction deletes and writes again counts as new, so `SCAN` misses it.
+    RenumberedKey,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

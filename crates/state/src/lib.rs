@@ -85,7 +85,7 @@ pub use elements::{
 pub use eviction::early_eviction::EvictionPlan;
 pub use eviction::surcharge::KeyspaceRounding;
 pub use eviction::{RESTORED_METADATA_LEVEL, most_given};
-pub use history::{Cause, KeyChange, WatchedRange};
+pub use history::{Cause, KeyChange, WatchedRange, event::Event};
 pub use keyspace::databases::{
     DATABASES, DATABASES_LEVEL, database_id, database_number, is_database,
 };
@@ -100,8 +100,8 @@ pub use machine::level::{
 pub use machine::membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operations::{
     Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation,
-    StringPart, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation,
-    bytes_of_fields, hash_of_key,
+    StringPart, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, WATCH_LEVEL,
+    hash_of_key,
 };
 pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use shards::LOST_SHARD_REVISIONS;

@@ -123,6 +123,9 @@ fn txn() -> impl Strategy<Value = Txn> {
         (any::<u64>(), prop::option::of(any::<i64>())).prop_map(|(version, deadline)| {
             Test::Unchanged { version, deadline: deadline.map(UnixMillis) }
         }),
+        any::<(u64, Option<i64>, u64)>().prop_map(|(version, deadline, since)| {
+            Test::Untouched { version, deadline: deadline.map(UnixMillis), since }
+        }),
         any::<u64>().prop_map(Test::Locked),
         prop::collection::vec((small(), prop::option::of(small())), 0..3).prop_map(Test::Fields),
     ];

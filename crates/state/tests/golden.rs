@@ -12,7 +12,7 @@ use larder_base::{
 };
 use larder_state::{
     Applied, CollectionQuery, CollectionResult, Command, Compare, Condition, Edit, Elements, End,
-    EntryId, Fields, HashEdit, HashedReadSet, LoggedAnswer, Machine, Membership, Operation,
+    EntryId, Event, Fields, HashEdit, HashedReadSet, LoggedAnswer, Machine, Membership, Operation,
     Outcome, Policy, Relation, Relocation, Score, ScoreRule, SessionId, Span, Stamp,
     StreamMetadata, StringPart, Summary, Take, Test, TouchCondition, Ttl, TtlChange, Txn,
     TxnOperation, ValueType, Versioned, Wanted, WriteNumber, codec,
@@ -92,7 +92,13 @@ fn commands() -> Vec<(&'static str, Command)> {
     let staged = Txn { hashed_reads: Some(hashed_reads), staged: Some(300), ..Txn::default() };
     let operation = codec::encode_txn_operation(&TxnOperation::Write(set("b", "2")));
     let stage = Operation::Stage { id: 300, operations: vec![operation] };
+    let test = Test::Untouched { version: 7, deadline: Some(UnixMillis(9)), since: 300 };
+    let named = Operation::Named { event: Event::Restore, write: Box::new(set("b", "2")) };
+    let (compares, then) =
+        (vec![Compare { key: "a".into(), test }], vec![TxnOperation::Write(named)]);
+    let watched = Operation::Txn(Txn { compares, then, ..Txn::default() });
     let mut all = vec![
+        ("command-txn-watched-named", Command::new(watched)),
         ("command-set", Command::new(set("key", "value"))),
         ("command-set-empty", Command::new(set("k", ""))),
         ("command-set-if-absent", Command::new(set_if("k", "v", Condition::IfAbsent))),
@@ -794,6 +800,14 @@ fn version_1_of_a_snapshot_with_packed_collections_is_written_and_read() {
     let add = Operation::Edit { key: "set".into(), value_type: ValueType::Set, edit: add };
     apply(&mut machine, 400, vec![Operation::RaiseLevel(4), add]);
     is_written_and_read(&machine, include_str!("golden/snapshot-packed-v1.txt"));
+}
+
+#[test]
+fn version_1_of_a_snapshot_with_events_is_written_and_read() {
+    let mut machine = small_machine();
+    let named = Operation::Named { event: Event::Restore, write: Box::new(set("b", "2")) };
+    apply(&mut machine, 400, vec![Operation::RaiseLevel(8), named]);
+    is_written_and_read(&machine, include_str!("golden/snapshot-events-v1.txt"));
 }
 
 pub(crate) fn is_written_and_read(machine: &Machine, golden: &str) {

@@ -32,6 +32,7 @@ mod read_sets;
 mod relocate;
 mod repeatable;
 mod resident;
+mod rewrites;
 mod scripts;
 mod shared_values;
 mod snapshot;

@@ -288,6 +288,7 @@ impl Model {
                     };
                     is_hash && wanted.iter().all(|one| has(one, &value))
                 }
+                Test::Untouched { .. } => unreachable!("`rewrites.rs` tests the history"),
                 Test::Unchanged { version, deadline } => {
                     entry.map_or(0, |entry| entry.version) == *version
                         && entry.and_then(|entry| entry.deadline) == deadline.map(|at| at.0)

@@ -382,7 +382,6 @@ def commands(choice) -> list:
         ["PING"], ["PING", value()], ["PING", "a", "b"], ["SELECT", choice(["0", "99", "-1", "x"])],
         ["OBJECT", "ENCODING", "no such key"], ["SCAN", choice(["0", "x"]), "COUNT", "1000"],
         ["MULTI"], ["MULTI"], ["EXEC"], ["EXEC"], ["EXEC"], ["EXEC", "bad"], ["DISCARD"], ["UNWATCH"],
-        # Nothing deletes these.
         ["WATCH", choice(["f", "v"])],
         # Numbers in Lua are exact up to 2^53 only.
         ["EVAL", choice(SCRIPTS), "1", choice(["s", "t"]), choice(["0", "7", "x", "", "10.5"])],

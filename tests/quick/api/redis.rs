@@ -408,7 +408,7 @@ async fn changes_of_keys_are_messages() {
     for (line, reply, key, expected) in [
         ("SET a 1", "+OK", "a", &["set"][..]),
         ("SET a 1 EX 100", "+OK", "a", &["set", "expire"]),
-        ("INCR a", ":2", "a", &["set"]),
+        ("INCR a", ":2", "a", &["incrby"]),
         ("PERSIST a", ":1", "a", &["persist"]),
         ("EXPIRE a 7", ":1", "a", &["expire"]),
         ("DEL a", ":1", "a", &["del"]),

@@ -240,6 +240,10 @@ impl Cache for MachineCache {
 }
 
 impl ReplicaInfo for MachineCache {
+    fn are_untouched(&self, keyspace: u32, compares: &[larder::state::Compare]) -> bool {
+        self.machine.lock().unwrap().are_untouched(keyspace, compares)
+    }
+
     fn feature_level(&self) -> u32 {
         self.machine.lock().unwrap().feature_level()
     }

@@ -14,7 +14,8 @@ use super::{Consistency, Ctx, RoleId, Router, Tail, TxnResult};
 use crate::{
     error::{Error, Result},
     state::{
-        Answer, Applied, Command, Extent, FEATURE_LEVEL, Query, Right, ValueLimit, WriteNumber,
+        Answer, Applied, Command, Compare, Extent, FEATURE_LEVEL, Query, Right, ValueLimit,
+        WriteNumber,
     },
     time::UnixMillis,
 };
@@ -131,6 +132,12 @@ pub trait ReplicaInfo: Send + Sync {
     /// The limit for new values on this shard. It needs a lock, so only large requests ask.
     fn value_limit(&self) -> ValueLimit {
         ValueLimit::LEAST
+    }
+
+    /// As [`Machine::are_untouched`](crate::state::Machine::are_untouched), on the applied state.
+    /// `false` if this replica cannot tell.
+    fn are_untouched(&self, _keyspace: u32, _compares: &[Compare]) -> bool {
+        false
     }
 
     /// The state after the whole log of this node. `None` if this replica has no log.

@@ -22,6 +22,7 @@ use crate::{
         errors::SYNTAX,
         reply::Reply,
     },
+    state::Event,
     values::operations::string,
 };
 
@@ -234,10 +235,12 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
             Ok::<_, Reply>(step.subcommand.run_over(step.range, &old, &mut changed))
         };
         let replies = quota::collect(steps.iter().map(run))?;
-        for (at, part) in changed_runs(old, changed) {
-            let old = string(txn.get(&key)?)?.unwrap_or_default();
-            overwrite(txn, &key, old, at, &part.into())?;
-        }
+        txn.named(Event::SetBit, |txn| {
+            changed_runs(old, changed).into_iter().try_for_each(|(at, part)| {
+                let old = string(txn.get(&key)?)?.unwrap_or_default();
+                overwrite(txn, &key, old, at, &part.into()).map(drop)
+            })
+        })?;
         Ok(Reply::Array(replies))
     })
 }

@@ -17,7 +17,7 @@ use crate::{
         reply::Reply,
     },
     service::CheckedTxn,
-    state::{Operation, Ttl},
+    state::{Event, Operation, Ttl},
     values::operations::{plain_set, string, write},
 };
 
@@ -90,7 +90,8 @@ fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
         let before = old.get(byte).copied().unwrap_or(0);
         let after = before & !(1 << shift) | u8::from(is_set) << shift;
         if before != after || byte >= old.len() || !exists {
-            overwrite(txn, &key, old, byte, &Bytes::copy_from_slice(&[after]))?;
+            let part = Bytes::copy_from_slice(&[after]);
+            txn.named(Event::SetBit, |txn| overwrite(txn, &key, old, byte, &part))?;
         }
         Ok(Reply::Integer((before >> shift & 1).into()))
     })

@@ -37,7 +37,7 @@ use crate::{
         client::{Client, TIMEOUT},
         forward::words_in,
     },
-    state::{Operation, Outcome, Relocated, Relocation, TouchCondition, TtlChange, validate_key},
+    state::{Event, Operation, Outcome, Relocated, Relocation, TtlChange, validate_key},
     time::UnixMillis,
     values::{date::date_of, operations::write, rdb},
 };
@@ -286,15 +286,10 @@ impl CrossDatabaseStep {
                     if *action == Action::WriteIfAbsent {
                         return Ok(Vec::new());
                     }
-                    write(txn, delete(key))?;
+                    txn.named(Event::Silent, |txn| write(txn, delete(key)))?;
                 }
-                put(txn, key, &rdb::decode(&value.payload)?, date_ahead_ms)?;
-                if let Some(deadline) = value.deadline {
-                    let (key, change) =
-                        (key.clone(), TtlChange::At(date_of(deadline, -date_ahead_ms)));
-                    let condition = TouchCondition::None;
-                    write(txn, Operation::Touch { key, change, condition, return_value: false })?;
-                }
+                let ttl = value.deadline.map(|at| TtlChange::At(date_of(at, -date_ahead_ms)));
+                put(txn, key, &rdb::decode(&value.payload)?, ttl, date_ahead_ms)?;
             }
         }
         Ok(vec![Bytes::new()])

@@ -18,7 +18,7 @@ use crate::{
     },
     service::CheckedTxn,
     state::{
-        Edit, End, Field, Fields, HashEdit, MAX_TTL_MS, Operation, Score, ScoreRule,
+        Edit, End, Event, Field, Fields, HashEdit, MAX_TTL_MS, Operation, Score, ScoreRule,
         TouchCondition, Ttl, TtlChange, ValueType, Versioned, validate_key,
     },
     time::UnixMillis,
@@ -138,22 +138,21 @@ fn restore(arguments: &Arguments) -> Result<Plan, Reply> {
         }
         let delete =
             Operation::Delete { key: key.clone(), if_version: None, return_previous: false };
-        // This checks the permission to write, before the payload costs anything.
-        write(txn, delete.clone())?;
-        put(txn, &key, &rdb::decode(&payload)?, caller.date_ahead_ms)?;
         let change = match (ttl, is_date) {
-            (0, _) => return Ok(Reply::OK),
-            (ms, false) => TtlChange::Set(ms.min(MAX_TTL_MS)),
+            (0, _) => None,
+            (ms, false) => Some(TtlChange::Set(ms.min(MAX_TTL_MS))),
             (date, true) => {
-                TtlChange::At(UnixMillis((date as i64).saturating_sub(caller.date_ahead_ms)))
+                Some(TtlChange::At(UnixMillis((date as i64).saturating_sub(caller.date_ahead_ms))))
             }
         };
-        if matches!(change, TtlChange::At(at) if at <= caller.now) {
+        // This checks the permission to write, before the payload costs anything.
+        if matches!(change, Some(TtlChange::At(at)) if at <= caller.now) {
             write(txn, delete)?;
+            rdb::decode(&payload)?;
             return Ok(Reply::OK);
         }
-        let (key, condition) = (key.clone(), TouchCondition::None);
-        write(txn, Operation::Touch { key, change, condition, return_value: false })?;
+        txn.named(Event::Silent, |txn| write(txn, delete))?;
+        put(txn, &key, &rdb::decode(&payload)?, change, caller.date_ahead_ms)?;
         Ok(Reply::OK)
     })))
 }
@@ -175,8 +174,23 @@ fn parts<T>(all: &[T], bytes: impl Fn(&T) -> usize) -> Vec<&[T]> {
     parts
 }
 
-/// Writes a value to a key that is missing.
+/// Writes a value and its TTL to a key that is missing.
 pub(super) fn put(
+    txn: &mut CheckedTxn<'_>,
+    key: &Bytes,
+    value: &Value,
+    ttl: Option<TtlChange>,
+    date_ahead_ms: i64,
+) -> Result<(), Reply> {
+    txn.named(Event::Restore, |txn| {
+        put_value(txn, key, value, date_ahead_ms)?;
+        let Some(change) = ttl else { return Ok(()) };
+        let (key, condition) = (key.clone(), TouchCondition::None);
+        write(txn, Operation::Touch { key, change, condition, return_value: false })
+    })
+}
+
+fn put_value(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
     value: &Value,

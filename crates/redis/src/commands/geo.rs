@@ -21,7 +21,7 @@ use crate::{
         reply::Reply,
     },
     service::CheckedTxn,
-    state::{CollectionQuery, CollectionResult, Score, ScoreRule, Span, ValueType, Wanted},
+    state::{CollectionQuery, CollectionResult, Event, Score, ScoreRule, Span, ValueType, Wanted},
     threshold,
     values::{
         elements::store,
@@ -459,6 +459,7 @@ impl Search {
 
     /// Plans the search in `key`. `to` is the destination key of GEOSEARCHSTORE.
     fn plan(self, key: &Bytes, to: Option<&Bytes>) -> Result<Plan, Reply> {
+        let event = if to.is_some() { Event::GeoSearchStore } else { Event::GeoRadiusStore };
         let (from, to) = (key.clone(), to.cloned().or_else(|| self.to.clone()));
         Plan::optimistic([key], move |txn| {
             let found = self.run(txn, &from)?;
@@ -474,7 +475,7 @@ impl Search {
             };
             let found =
                 found.iter().map(|(name, distance, score)| (&name[..], kept(*distance, *score)));
-            store(txn, to, SORTED_SET, found)
+            store(txn, to, SORTED_SET, event, found)
         })
     }
 }

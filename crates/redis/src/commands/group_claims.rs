@@ -5,19 +5,18 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
-    admission::quota,
+    admission::{Collection, quota},
     planning::plan::Plan,
     protocol::{
         arguments::{Arguments, integer},
         errors::SYNTAX,
-        reply::Reply,
+        reply::{MAX_REPLY_BYTES, Reply, TOO_MANY_VALUES},
     },
     state::{EntryId, Pending, validate_key},
     values::{
         consumer_group::{ConsumerGroup, idle},
-        group_reads::{DeliveryCapacity, MAX_ENTRIES},
         pending::{pending, pending_one},
-        stream_entries::{ENTRY_STEPS, bound, find, id},
+        stream_entries::{ENTRY_STEPS, bound, entry_within, find, id},
     },
 };
 
@@ -64,17 +63,13 @@ impl ClaimOptions {
         group.set_pending(Pending { consumer, delivered_ms, deliveries, ..entry });
     }
 
-    /// The reply for the entry at index `at` of the stream. `None` if the command has reached its
-    /// limit of entries or bytes.
-    fn reply(
-        &self,
-        group: &ConsumerGroup<'_>,
-        at: usize,
-        capacity: &mut DeliveryCapacity,
-    ) -> Option<Reply> {
-        let reply = capacity.entry(&group.stream, at, group.name.len() + self.consumer.len())?;
-        let id = group.stream.at(at).filter(|_| self.only_ids).map(EntryId::of);
-        Some(id.map_or(reply, |id| Reply::bulk(id.to_string())))
+    /// The reply for the entry at index `at` of the stream, whose bytes are deducted from
+    /// `capacity`.
+    fn reply(&self, stream: &Collection, at: usize, capacity: &mut usize) -> Result<Reply, Reply> {
+        match stream.at(at).filter(|_| self.only_ids) {
+            Some(entry) => Ok(Reply::bulk(EntryId::of(entry).to_string())),
+            None => entry_within(stream, at, capacity).ok_or_else(|| Reply::error(TOO_MANY_VALUES)),
+        }
     }
 }
 
@@ -124,7 +119,7 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
     Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let (mut group, now_ms) = (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
         let (stream, mut replies, mut capacity) =
-            (group.stream.clone(), Vec::new(), DeliveryCapacity::ALL);
+            (group.stream.clone(), Vec::new(), MAX_REPLY_BYTES);
         if let Some(last) = last.filter(|last| *last > group.last) {
             group.set_last(last);
         }
@@ -146,7 +141,7 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
             if entry != new && claim.min_idle_ms > 0 && is_recent {
                 continue;
             }
-            let Some(reply) = claim.reply(&group, at, &mut capacity) else { break };
+            let reply = claim.reply(&stream, at, &mut capacity)?;
             claim.give(&mut group, entry, now_ms);
             replies.push(reply);
         }
@@ -170,7 +165,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
                 after
             }
             (b"count", [number, after @ ..]) => {
-                count = usize::try_from(integer(number)?).unwrap_or(0).min(MAX_ENTRIES);
+                count = usize::try_from(integer(number)?).unwrap_or(0);
                 if count == 0 {
                     return Err(Reply::error("ERR COUNT must be > 0"));
                 }
@@ -182,7 +177,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
     validate_key(&key)?;
     Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let (mut group, now_ms) = (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
-        let (stream, mut capacity) = (group.stream.clone(), DeliveryCapacity::ALL);
+        let (stream, mut capacity) = (group.stream.clone(), MAX_REPLY_BYTES);
         group.see(&claim.consumer, now_ms);
         let (mut claimed, mut gone, mut left) = (Vec::new(), Vec::new(), count);
         let entries = first.into_iter().flat_map(|first| pending(&stream, &name, first));
@@ -202,10 +197,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
                 }
                 Some(_) if idle(&entry, now_ms) < claim.min_idle_ms => continue,
                 Some(at) => {
-                    let Some(reply) = claim.reply(&group, at, &mut capacity) else {
-                        next = entry.id;
-                        break;
-                    };
+                    let reply = claim.reply(&stream, at, &mut capacity)?;
                     claim.give(&mut group, entry, now_ms);
                     quota::push(&mut claimed, reply)?;
                 }

@@ -28,10 +28,10 @@ use crate::{
         reply::Reply,
     },
     service::CheckedTxn,
-    state::{Edit, End, EntryId, Operation, StreamMetadata, validate_key},
+    state::{Edit, End, EntryId, Event, Operation, StreamMetadata, validate_key},
     values::{
         consumer_group::{ConsumerGroup, idle, last_of, no_group},
-        group_reads::{GroupRead, MAX_ENTRIES},
+        group_reads::GroupRead,
         operations::write,
         pending::{count, pending, pending_one, search},
         stream_entries::{ENTRY_STEPS, STREAM, bound, id, last, stream},
@@ -145,7 +145,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
             Box::new(move |txn, _| {
                 let mut found = require_group(txn, &key, &group)?;
                 found.set_last(from.unwrap_or_else(|| last(&found.stream)));
-                found.write(txn)?;
+                txn.named(Event::XGroupSetId, |txn| found.write(txn))?;
                 Ok(Reply::OK)
             })
         }
@@ -153,7 +153,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
             let stream = require_stream(txn, &key)?;
             let indexes = stream.marks_of(&group);
             let exists = !indexes.is_empty();
-            splice(txn, &key, indexes, Vec::new())?;
+            txn.named(Event::XGroupDestroy, |txn| splice(txn, &key, indexes, Vec::new()))?;
             Ok(exists.into())
         }),
         "createconsumer" => {
@@ -183,7 +183,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
                     name: &consumer,
                     seen_ms: 0,
                 });
-                found.write(txn)?;
+                txn.named(Event::XGroupDelConsumer, |txn| found.write(txn))?;
                 Ok(Reply::Integer(count))
             })
         }
@@ -223,7 +223,8 @@ fn create(
         // An empty stream has one element: the mark with its last ID.
         let elements = vec![StreamMetadata::Last(EntryId::default()).element()];
         let edit = Edit::Push { end: End::Last, elements, creates };
-        write(txn, Operation::Edit { key: key.clone(), value_type: STREAM, edit })?;
+        let push = Operation::Edit { key: key.clone(), value_type: STREAM, edit };
+        txn.named(Event::Silent, |txn| write(txn, push))?;
     }
     let stream = require_stream(txn, key)?;
     if last_of(&stream, group).is_some() {
@@ -231,7 +232,7 @@ fn create(
     }
     let mut marks = MetadataChanges::default();
     marks.set(&StreamMetadata::Group { group, last: from.unwrap_or_else(|| last(&stream)) });
-    marks.write(txn, key, stream)?;
+    txn.named(Event::XGroupCreate, |txn| marks.write(txn, key, stream))?;
     Ok(Reply::OK)
 }
 
@@ -341,7 +342,7 @@ pub(crate) fn xreadgroup(arguments: &Arguments) -> Result<Wait, Reply> {
         group: group.clone(),
         consumer: consumer.clone(),
         after: after.collect::<Result<_, _>>()?,
-        most: reading.most.unwrap_or(usize::MAX).min(MAX_ENTRIES),
+        most: reading.most,
         confirms: reading.confirms,
     };
     Wait::read_group(reading.keys, read, reading.block)

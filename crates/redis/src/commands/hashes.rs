@@ -14,7 +14,7 @@ use crate::{
     },
     service::outcomes::HashOutcome,
     state::{
-        CollectionQuery, CollectionResult, Field, Fields, HashEdit, Operation, Span, Ttl,
+        CollectionQuery, CollectionResult, Event, Field, Fields, HashEdit, Operation, Span, Ttl,
         TxnOperation, ValueType, Wanted, validate_key,
     },
     values::{
@@ -283,7 +283,8 @@ fn hincrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
         let (name, value) = (field.clone(), sum.clone());
         // The increment keeps the field's TTL.
         let edit = HashEdit::Put(vec![(name, Some(value), Ttl::Keep)]);
-        write(txn, Operation::EditHash { key: edited.clone(), edit })?;
+        let edit = Operation::EditHash { key: edited.clone(), edit };
+        txn.named(Event::HIncrByFloat, |txn| write(txn, edit))?;
         Ok(Reply::Bulk(sum))
     })
 }

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 
-use super::strings::rewrite;
+use super::strings::{overwrite, rewrite};
 use crate::{
     admission::quota,
     planning::{
@@ -18,7 +18,7 @@ use crate::{
     },
     protocol::{arguments::Arguments, reply::Reply},
     service::CheckedTxn,
-    state::Ttl,
+    state::{Event, Ttl},
     values::operations::{plain_set, string, write},
 };
 
@@ -264,7 +264,7 @@ fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
             let raised = raised.filter(|(at, least)| raise(&mut value, *at, *least)).count();
             if raised > 0 {
                 value[HEAD_BYTES - 1] |= OUTDATED;
-                rewrite(txn, &key, old, value)?;
+                txn.named(Event::PfAdd, |txn| rewrite(txn, &key, old, value))?;
             }
             return Ok((raised > 0).into());
         }
@@ -293,10 +293,12 @@ fn write_registers(
     registers: &Registers,
 ) -> Result<(), Reply> {
     let value = encode(registers);
-    match old {
+    txn.named(Event::PfAdd, |txn| match old {
+        // As in Redis, PFMERGE is a write even if no register changes.
+        Some(old) if *old == value => overwrite(txn, key, old.clone(), 0, &Bytes::new()).map(drop),
         Some(old) if old.len() == value.len() => rewrite(txn, key, old, value),
         _ => write(txn, plain_set(key, value.into(), Ttl::Keep)?),
-    }
+    })
 }
 
 /// The union of several HyperLogLogs: the maximum of each register.

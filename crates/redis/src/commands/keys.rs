@@ -69,8 +69,6 @@ pub(crate) const COMMANDS: &[Command] = &[
 pub(super) const SAME_KEY: &str = "ERR source and destination objects are the same";
 /// The keys that SCAN looks at without COUNT.
 const SCAN_COUNT: usize = 10;
-/// The most keys that one SCAN looks at.
-const MAX_SCANNED: usize = 10_000;
 /// If at most this many keys have the prefix of SCAN's pattern, the first reply has all matches,
 /// whatever the COUNT.
 const MAX_OF_PREFIX: usize = 1_000;
@@ -213,7 +211,7 @@ impl Scan {
             match &name.to_ascii_lowercase()[..] {
                 b"match" => scan.pattern = Pattern::new(value)?,
                 b"count" => match integer(value)? {
-                    count @ 1.. => scan.count = (count as usize).min(MAX_SCANNED),
+                    count @ 1.. => scan.count = count as usize,
                     _ => return Err(Reply::error(SYNTAX)),
                 },
                 b"type" => scan.of_type = Some(value.to_ascii_lowercase()),
@@ -226,34 +224,33 @@ impl Scan {
     /// Returns the next cursor and the matching keys. The scan runs from the newest key to the
     /// oldest, so it ends however many keys are added. The cursor is valid on every node.
     fn read(&self, view: &View) -> Result<(u64, Vec<Reply>), Reply> {
+        let mut found = Vec::new();
         if self.cursor == 0 && !self.pattern.prefix().is_empty() {
             let range = Range { prefix: self.pattern.prefix(), ..Range::default() };
             let few: Vec<_> = view.range(range).take(MAX_OF_PREFIX + 1).collect();
             if few.len() <= MAX_OF_PREFIX {
-                return Ok((0, self.matching(&few)?));
+                few.iter().try_for_each(|entry| self.visit(entry, &mut found))?;
+                return Ok((0, found));
             }
         }
-        quota::step(self.count)?;
-        let mut entries = view.after(ScanCursor(self.cursor)).peekable();
-        let (mut visited, mut cursor) = (Vec::new(), 0);
-        while let Some((entry, after)) = entries.next() {
-            visited.push(entry);
-            if visited.len() == self.count {
-                cursor = entries.peek().map_or(0, |_| after.0);
-                break;
-            }
+        let (mut entries, mut cursor) = (view.after(ScanCursor(self.cursor)).fuse(), 0);
+        for (entry, after) in entries.by_ref().take(self.count) {
+            self.visit(&entry, &mut found)?;
+            cursor = after.0;
         }
-        Ok((cursor, self.matching(&visited)?))
+        Ok((entries.next().map_or(0, |_| cursor), found))
     }
 
-    fn matching(&self, entries: &[ViewEntry<'_>]) -> Result<Vec<Reply>, Reply> {
-        let is_of_type = |entry: &ViewEntry<'_>| {
-            let name = entry.value_type().name().as_bytes();
-            self.of_type.as_ref().is_none_or(|wanted| wanted == name)
-        };
-        let wanted =
-            entries.iter().filter(|entry| is_of_type(entry) && self.pattern.matches(entry.key()));
-        quota::collect(wanted.map(|entry| Ok(Reply::bulk(entry.key()))))
+    /// Adds a key to `found` if it matches.
+    fn visit(&self, entry: &ViewEntry<'_>, found: &mut Vec<Reply>) -> Result<(), Reply> {
+        quota::step(1)?;
+        let name = entry.value_type().name().as_bytes();
+        if self.of_type.as_ref().is_none_or(|wanted| wanted == name)
+            && self.pattern.matches(entry.key())
+        {
+            quota::push(found, Reply::bulk(entry.key()))?;
+        }
+        Ok(())
     }
 }
 

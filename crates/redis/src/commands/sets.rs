@@ -10,10 +10,10 @@ use crate::{
         plan::Plan,
     },
     protocol::{arguments::Arguments, errors::SYNTAX, reply::Reply},
-    state::{Edit, Operation, Score, Span, ValueType, Wanted},
+    state::{Edit, Event, Operation, Score, Span, ValueType, Wanted},
     values::{
         combine::{Combination, all_elements, combined, elements_of, share},
-        elements::{counted, counted_keys, names, positive, random, store, take},
+        elements::{counted, counted_keys, names, positive, random, set_members, store, take},
         operations::write,
     },
 };
@@ -115,7 +115,7 @@ fn smismember(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn smembers(arguments: &Arguments) -> Result<Plan, Reply> {
     let wanted = Wanted::Elements { span: Span::ALL, backwards: false, skip: 0, most: u64::MAX };
-    Plan::look(&arguments[1], SET, wanted, |picked| Reply::Set(names(picked)))
+    Plan::look(&arguments[1], SET, wanted, |picked| Reply::Set(set_members(picked.elements)))
 }
 
 fn srandmember(arguments: &Arguments) -> Result<Plan, Reply> {
@@ -182,7 +182,7 @@ fn combine(how: Combination, keys: &[Bytes]) -> Result<Plan, Reply> {
     Plan::optimistic([], move |txn| {
         let sets = all_elements(txn, &keys, &[SET])?;
         let members = share(&members_of(how, &sets)?, false)?;
-        Ok(Reply::Set(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect()))
+        Ok(Reply::Set(set_members(members)))
     })
 }
 
@@ -203,7 +203,12 @@ fn combine_and_store(how: Combination, arguments: &Arguments) -> Result<Plan, Re
     Plan::optimistic([&arguments[1]], move |txn| {
         let sets = all_elements(txn, &keys, &[SET])?;
         let members = members_of(how, &sets)?;
-        store(txn, &to, SET, members.into_iter())
+        let event = match how {
+            Combination::Intersection => Event::SInterStore,
+            Combination::Union => Event::SUnionStore,
+            Combination::Difference => Event::SDiffStore,
+        };
+        store(txn, &to, SET, event, members.into_iter())
     })
 }
 

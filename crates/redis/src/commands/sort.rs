@@ -17,8 +17,12 @@ use crate::{
         reply::Reply,
     },
     service::CheckedTxn,
-    state::{CollectionQuery, Score, ValueType, Wanted},
-    values::{elements::store, operations::string, scores},
+    state::{CollectionQuery, Event, Score, ValueType, Wanted},
+    values::{
+        elements::{INTEGER_SET_MEMBERS, sort_integers, store},
+        operations::string,
+        scores,
+    },
 };
 
 /// The commands of this file.
@@ -157,6 +161,11 @@ impl Options {
             let sorted = self.sorted(txn, copied(0..all.len())?, by_name)?;
             return Ok(sorted.into_iter().skip(skip).take(count).map(|(_, one)| one).collect());
         }
+        if is_set && all.len() <= INTEGER_SET_MEMBERS {
+            let mut members = copied(0..all.len())?;
+            sort_integers(&mut members, |member| member);
+            return Ok(members.into_iter().skip(skip).take(count).collect());
+        }
         if self.is_descending && !is_set {
             let end = all.len() - skip;
             let mut elements = copied(end - count..end)?;
@@ -260,7 +269,7 @@ fn sort(arguments: &Arguments) -> Result<Plan, Reply> {
             Reply::Bulk(value) => (&value[..], Score::default()),
             _ => (&[][..], Score::default()),
         });
-        store(txn, to, ValueType::List, found)
+        store(txn, to, ValueType::List, Event::SortStore, found)
     })
 }
 

@@ -9,7 +9,7 @@ use crate::{
         errors::SYNTAX,
         reply::Reply,
     },
-    state::{CollectionQuery, Span, ValueType, Wanted},
+    state::{CollectionQuery, Event, Span, ValueType, Wanted},
     values::{
         elements::{members, store},
         scores::{by_name, by_score},
@@ -126,6 +126,6 @@ pub(crate) fn zrangestore(arguments: &Arguments) -> Result<Plan, Reply> {
         let look = CollectionQuery { value_type: SORTED_SET, wanted: wanted.clone() };
         let elements = txn.query(&from, &look)?.elements;
         let elements = elements.iter().map(|(member, score)| (&member[..], *score));
-        store(txn, &to, SORTED_SET, elements)
+        store(txn, &to, SORTED_SET, Event::ZRangeStore, elements)
     })
 }

@@ -10,7 +10,7 @@ use crate::{
         errors::SYNTAX,
         reply::Reply,
     },
-    state::{Score, ValueType},
+    state::{Event, Score, ValueType},
     values::{
         combine::{Combination, all_elements, combined, share},
         elements::{counted_keys, members, store},
@@ -149,7 +149,12 @@ fn combine_and_store(how: Combination, arguments: &Arguments) -> Result<Plan, Re
     Plan::optimistic([&arguments[1]], move |txn| {
         let sets = all_elements(txn, &union.keys, TYPES)?;
         let found = union.members(&sets)?;
-        store(txn, &to, SORTED_SET, found.into_iter())
+        let event = match how {
+            Combination::Intersection => Event::ZInterStore,
+            Combination::Union => Event::ZUnionStore,
+            Combination::Difference => Event::ZDiffStore,
+        };
+        store(txn, &to, SORTED_SET, event, found.into_iter())
     })
 }
 

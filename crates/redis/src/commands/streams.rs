@@ -20,7 +20,7 @@ use crate::{
         reply::{MAX_REPLY_BYTES, Reply},
     },
     service::CheckedTxn,
-    state::{Edit, End, EntryId, Operation, Removed, validate_key},
+    state::{Edit, End, EntryId, Event, Operation, Removed, validate_key},
     values::{
         operations::write,
         stream_entries::{STREAM, bound, entries, find, id, last, lower_bound, stream},
@@ -204,7 +204,8 @@ impl Trim {
         if self.is_approximate && first + surplus < stream.len() && is_one_block(&stream) {
             return Ok(0);
         }
-        delete_entries(txn, key, stream, first..first + surplus, true)?;
+        let places = first..first + surplus;
+        txn.named(Event::XTrim, |txn| delete_entries(txn, key, stream, places, true))?;
         Ok(surplus)
     }
 }
@@ -296,7 +297,8 @@ fn xdel(arguments: &Arguments) -> Result<Plan, Reply> {
         for id in &ids {
             let Some(stream) = stream(txn, &key)? else { break };
             if let Some(at) = find(&stream, *id) {
-                delete_entries(txn, &key, stream, at..at + 1, false)?;
+                let event = if deleted == 0 { Event::XDel } else { Event::Silent };
+                txn.named(event, |txn| delete_entries(txn, &key, stream, at..at + 1, false))?;
                 deleted += 1;
             }
         }
@@ -348,7 +350,7 @@ fn xsetid(arguments: &Arguments) -> Result<Plan, Reply> {
             removed.count = gone as u64;
         }
         removed.deleted = deleted.unwrap_or(removed.deleted);
-        set_last(txn, &key, &stream, new, &removed)?;
+        txn.named(Event::XSetId, |txn| set_last(txn, &key, &stream, new, &removed))?;
         Ok(Reply::OK)
     })
 }

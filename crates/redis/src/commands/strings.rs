@@ -17,7 +17,7 @@ use crate::{
     },
     service::{CheckedTxn, ValuePart},
     state::{
-        Condition, LARGEST_VALUE_BYTES, Operation, Outcome, TouchCondition, Ttl, TtlChange,
+        Condition, Event, LARGEST_VALUE_BYTES, Operation, Outcome, TouchCondition, Ttl, TtlChange,
         TxnOperation, ValueType, validate_value,
     },
     values::{
@@ -372,7 +372,7 @@ fn incrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::optimistic([&arguments[1]], move |txn| {
         let before = string(txn.get(&key)?)?;
         let sum = Bytes::from(decimal::sum(before.as_deref().unwrap_or(b"0"), &delta)?);
-        write(txn, plain_set(&key, sum.clone(), Ttl::Keep)?)?;
+        txn.named(Event::IncrByFloat, |txn| write(txn, plain_set(&key, sum.clone(), Ttl::Keep)?))?;
         Ok(Reply::Bulk(sum))
     })
 }
@@ -382,7 +382,7 @@ fn append(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::optimistic([&arguments[1]], move |txn| {
         let found = string(txn.get(&key)?)?.unwrap_or_default();
         let end = found.len();
-        overwrite(txn, &key, found, end, &more)
+        txn.named(Event::Append, |txn| overwrite(txn, &key, found, end, &more))
     })
 }
 

@@ -205,7 +205,7 @@ fn discard(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
 }
 
 fn unwatch(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
-    (client.transactions.watched, client.transactions.fields) = Default::default();
+    client.transactions.watched = Vec::new();
     Ok(Reply::OK)
 }
 
@@ -226,10 +226,10 @@ fn watch<'a>(
         }
         let found = client.watch(keys).await?;
         let watched = &mut client.transactions.watched;
-        let known: HashSet<Bytes> = watched.iter().map(|one| one.key.clone()).collect();
+        let mut known: HashSet<Bytes> = watched.iter().map(|one| one.key.clone()).collect();
         for Compare { key, test } in found {
             // The first WATCH of a key counts.
-            if !known.contains(&key) && !planted::has(Bug::IgnoredWatch) {
+            if known.insert(key.clone()) && !planted::has(Bug::IgnoredWatch) {
                 watched.push(Compare { key: Bytes::copy_from_slice(&key), test });
             }
         }

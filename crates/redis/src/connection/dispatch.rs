@@ -384,7 +384,6 @@ impl Handler<'_> {
     fn push(&mut self, operations: Operations, origin: Origin<'_>) {
         let may_exceed_log = operations.may_exceed_log();
         let searches = may_exceed_log && operations.has_limited_searches();
-        let operations = self.client.transactions.follow(operations);
         self.pipeline.push(&self.client, operations);
         if may_exceed_log {
             self.pipeline.allow_hand_on(origin.into_remote(), searches);

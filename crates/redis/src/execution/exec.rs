@@ -37,10 +37,7 @@ use crate::{
         client::Client,
         queue::{Queue, Transactions},
     },
-    state::{
-        ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS,
-        TxnOperation,
-    },
+    state::{ANY_ELEMENT_ROOM, Compare, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS, TxnOperation},
     values::operations::{Answer, Operations, Transaction},
 };
 
@@ -73,11 +70,9 @@ pub(crate) fn plan(
     if !client.transactions.is_open() {
         return Err(Reply::error("ERR EXEC without MULTI"));
     }
-    let Transactions { watched, fields, queue } = std::mem::take(&mut client.transactions);
+    let Transactions { watched, queue } = std::mem::take(&mut client.transactions);
     let count = queue.as_ref().map_or(0, Queue::len);
-    let Queue { commands, packed, is_broken, payload, arguments, .. } = queue.unwrap_or_default();
-    let capacity = MAX_BATCH_BYTES.saturating_sub(payload);
-    let watched = fields.conditions(watched, capacity);
+    let Queue { commands, packed, is_broken, arguments, .. } = queue.unwrap_or_default();
     if is_broken {
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
@@ -333,10 +328,8 @@ fn as_operations(watched: Vec<Compare>, joined: Joined, splits: bool) -> Plan {
 /// Plans the steps as one transaction on a copy. If a watched key has changed, none runs.
 pub(crate) fn as_txn(watched: Vec<Compare>, steps: Vec<PreparedCommand>) -> ReadModifyWrite {
     Box::new(move |txn, caller| {
-        for compare in &watched {
-            if !txn.holds(compare)? {
-                return Ok(Reply::NullArray);
-            }
+        if !txn.holds(&watched)? {
+            return Ok(Reply::NullArray);
         }
         let (mut replies, mut bytes) = (Vec::with_capacity(steps.len()), 0);
         for plan in steps.iter().flat_map(PreparedCommand::plans) {

@@ -15,7 +15,7 @@ use crate::{
     },
     values::{
         combine::{Combination, all_elements, combined},
-        elements::{ElementScan, positive},
+        elements::{ElementScan, positive, sort_integers},
         operations::next_typed,
         pattern::Pattern,
         scores,
@@ -107,6 +107,9 @@ pub(crate) fn scan(arguments: &Arguments, value_type: ValueType) -> Result<Plan,
         // Redis returns a small sorted set in the order of its scores, and libraries rely on that.
         if value_type == ValueType::SortedSet && result.elements.len() <= SORTED_SCAN_MEMBERS {
             result.elements.sort_unstable_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)));
+        }
+        if value_type == ValueType::Set {
+            sort_integers(&mut result.elements, |(member, _)| member);
         }
         let mut found = Vec::new();
         for (member, score) in result.elements {

@@ -253,7 +253,7 @@ impl Wait {
         match &self.aim {
             Aim::Take(take, _) => usize::try_from(take.count).unwrap_or(usize::MAX),
             Aim::Read(_) => 0,
-            Aim::ReadGroup(read) => read.most,
+            Aim::ReadGroup(read) => read.most.unwrap_or(usize::MAX),
         }
     }
 

@@ -435,12 +435,7 @@ impl Client {
             self.reservation.next_bytes = 0;
             self.reservation.kept.end_overdraft();
         }
-        self.resize_reservation(self.kept_bytes()).or_else(|_| {
-            // Drop the watched fields first: they come from replies, so the client did not choose
-            // their size.
-            self.transactions.fields.forget();
-            self.resize_reservation(self.kept_bytes())
-        })
+        self.resize_reservation(self.kept_bytes())
     }
 
     fn resize_reservation(&mut self, bytes: usize) -> Result<()> {

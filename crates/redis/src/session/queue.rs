@@ -7,14 +7,12 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 
-use super::watched_fields::WatchedFields;
 use crate::{
     protocol::{
         request::{bytes_of_copy, copied},
         words::{pack_words, unpack_words},
     },
     state::{Compare, ValueLimit},
-    values::operations::Operations,
 };
 
 /// A client's watched keys, and its commands since MULTI.
@@ -22,7 +20,6 @@ use crate::{
 pub(crate) struct Transactions {
     /// For each watched key, the condition that it is unchanged.
     pub(crate) watched: Vec<Compare>,
-    pub(crate) fields: WatchedFields,
     /// Set between MULTI and EXEC.
     pub(crate) queue: Option<Queue>,
 }
@@ -162,10 +159,10 @@ impl Transactions {
 
     /// The memory that all of it takes.
     pub(crate) fn kept_bytes(&self) -> usize {
-        let Self { watched, fields, queue } = self;
+        let Self { watched, queue } = self;
         let queued = queue.as_ref().filter(|queue| !queue.is_broken).map_or(0, |queue| queue.bytes);
         let keys = watched.iter().map(|one| size_of::<Compare>() + one.key.len());
-        queued + keys.sum::<usize>() + fields.kept_bytes()
+        queued + keys.sum::<usize>()
     }
 
     /// Whether EXEC would run a command that may write.
@@ -175,13 +172,5 @@ impl Transactions {
 
     pub(crate) fn is_watching(&self) -> bool {
         !self.watched.is_empty()
-    }
-
-    /// Notes what a command outside of the transaction reads of the watched keys.
-    pub(crate) fn follow(&self, operations: Operations) -> Operations {
-        if self.watched.is_empty() {
-            return operations;
-        }
-        self.fields.follow(&self.watched, operations)
     }
 }

@@ -3,7 +3,7 @@
 //! That happens on the client's node, or in a proxy session on the shard that owns the keys. This
 //! file also has the reads of WATCH, and the helpers that run other work within a request's quota.
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use crate::{
     },
     protocol::reply::Reply,
     service::{CheckedTxn, Consistency, ForwardedTxn, Reach},
-    state::{Compare, Extent, Machine, OptimisticTxn, Test, Versioned},
+    state::{Compare, Extent, Machine, OptimisticTxn},
 };
 
 impl Client {
@@ -41,8 +41,6 @@ impl Client {
         class: CostClass,
         work: &mut WorkQuota,
     ) -> Result<Reply> {
-        // The transaction may read anything, so EXEC must compare the versions of the watched keys.
-        self.transactions.fields.need_versions(&self.transactions.watched);
         let (node, begun) = (Arc::clone(&self.node), Instant::now());
         let is_monitored = self.wants_script_calls();
         // The calls of the last attempt, for MONITOR.
@@ -182,22 +180,10 @@ impl Client {
             self.wait_for_turn(&mut work, None).await
         );
         match found {
-            Err(refusal) if refusal.elsewhere().is_some() => self.watch_elsewhere(keys).await,
+            Err(refusal) if refusal.elsewhere().is_some() => {
+                self.node.frontend.read_set_anywhere(&self.keyspace, keys, self.ctx()).await
+            }
             found => found,
         }
-    }
-
-    /// As `watch`, for keys on another shard.
-    async fn watch_elsewhere(&self, keys: &[Bytes]) -> Result<Vec<Compare>> {
-        let found =
-            self.node.frontend.heads(&self.keyspace, keys, Consistency::Linearizable, self.ctx());
-        let compare = |(key, found): (&Bytes, Option<Versioned>)| {
-            let (version, deadline) =
-                found.map_or((0, None), |found| (found.version, found.deadline));
-            Compare { key: key.clone(), test: Test::Unchanged { version, deadline } }
-        };
-        let mut seen = HashSet::new();
-        let found = keys.iter().zip(found.await?).filter(|(key, _)| seen.insert(*key));
-        Ok(found.map(compare).collect())
     }
 }

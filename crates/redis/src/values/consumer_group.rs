@@ -7,7 +7,7 @@ use crate::{
     admission::Collection,
     protocol::reply::Reply,
     service::CheckedTxn,
-    state::{EntryId, Pending, StreamMetadata},
+    state::{EntryId, Event, Pending, StreamMetadata},
 };
 
 /// A group of a stream, with changes that are not written yet.
@@ -19,6 +19,8 @@ pub(crate) struct ConsumerGroup<'a> {
     /// The group's last delivered ID, without the changes.
     pub(crate) last: EntryId,
     pub(crate) changes: MetadataChanges,
+    /// Whether the changes create a consumer.
+    has_new_consumer: bool,
 }
 
 impl<'a> ConsumerGroup<'a> {
@@ -30,7 +32,8 @@ impl<'a> ConsumerGroup<'a> {
     ) -> Result<Option<Self>, Reply> {
         let Some(stream) = stream(txn, key)? else { return Ok(None) };
         let last = last_of(&stream, name);
-        Ok(last.map(|last| Self { key, name, stream, last, changes: MetadataChanges::default() }))
+        let changes = MetadataChanges::default();
+        Ok(last.map(|last| Self { key, name, stream, last, changes, has_new_consumer: false }))
     }
 
     /// The same. A missing group is an error.
@@ -72,12 +75,18 @@ impl<'a> ConsumerGroup<'a> {
                 if now_ms.abs_diff(seen_ms) < EXACT_MS => {}
             _ => self.changes.set(&new),
         }
+        self.has_new_consumer |= known.is_none();
         known.is_none()
     }
 
     /// Writes the changes.
     pub(crate) fn write(self, txn: &mut CheckedTxn<'_>) -> Result<(), Reply> {
-        self.changes.write(txn, self.key, self.stream)
+        let write = |txn: &mut CheckedTxn<'_>| self.changes.write(txn, self.key, self.stream);
+        if self.has_new_consumer {
+            txn.named(Event::XGroupCreateConsumer, write)
+        } else {
+            write(txn)
+        }
     }
 }
 

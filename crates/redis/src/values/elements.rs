@@ -5,10 +5,15 @@ use bytes::Bytes;
 use super::scores;
 use crate::{
     admission::quota,
-    protocol::{arguments::integer, errors::SYNTAX, reply::Reply},
+    protocol::{
+        arguments::{integer, number},
+        errors::SYNTAX,
+        reply::Reply,
+    },
     service::CheckedTxn,
     state::{
-        CollectionResult, Condition, Elements, End, Operation, Score, Take, Ttl, ValueType, Wanted,
+        CollectionResult, Condition, Elements, End, Event, Operation, Score, Take, Ttl, ValueType,
+        Wanted,
     },
 };
 
@@ -30,6 +35,23 @@ pub(crate) fn counted(result: CollectionResult) -> Reply {
 /// Elements without their scores.
 pub(crate) fn names(result: CollectionResult) -> Vec<Reply> {
     result.elements.into_iter().map(|(element, _)| Reply::Bulk(element)).collect()
+}
+
+/// The most members of a set that Redis stores as a sorted array of integers, by default.
+pub(crate) const INTEGER_SET_MEMBERS: usize = 512;
+
+/// Sorts the members of a small set by their values if all are integers, as Redis returns them.
+pub(crate) fn sort_integers<T>(members: &mut [T], name: impl Fn(&T) -> &[u8]) {
+    if members.len() <= INTEGER_SET_MEMBERS && members.iter().all(|one| number(name(one)).is_some())
+    {
+        members.sort_by_cached_key(|one| number(name(one)));
+    }
+}
+
+/// The members of a set as a reply.
+pub(crate) fn set_members(mut members: Vec<(Bytes, Score)>) -> Vec<Reply> {
+    sort_integers(&mut members, |(member, _)| member);
+    members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect()
 }
 
 /// Members, with their scores if they are wanted.
@@ -127,6 +149,7 @@ pub(crate) fn store<'a>(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
     value_type: ValueType,
+    event: Event,
     elements: impl ExactSizeIterator<Item = (&'a [u8], Score)> + Clone,
 ) -> Result<Reply, Reply> {
     let count = elements.len();
@@ -135,18 +158,19 @@ pub(crate) fn store<'a>(
     let bytes = elements.clone().map(|(one, _)| Elements::packed_bytes(value_type, one)).sum();
     quota::reserve(bytes)?;
     let key = key.clone();
-    txn.write(if count == 0 {
-        Operation::Delete { key, if_version: None, return_previous: false }
+    if count == 0 {
+        txn.write(Operation::Delete { key, if_version: None, return_previous: false })?;
     } else {
-        Operation::Set {
+        let set = Operation::Set {
             key,
             value: Elements::pack_with_capacity(value_type, elements, bytes),
             value_type,
             condition: Condition::None,
             ttl: Ttl::Never,
             return_previous: false,
-        }
-    })?;
+        };
+        txn.named(event, |txn| txn.write(set))?;
+    }
     Ok(count.into())
 }
 

@@ -9,42 +9,40 @@ use super::{
 };
 use crate::{
     admission::{Collection, quota},
-    protocol::reply::{MAX_REPLY_BYTES, Reply},
+    protocol::reply::{MAX_REPLY_BYTES, Reply, TOO_MANY_VALUES},
     service::CheckedTxn,
-    state::{EntryId, MAX_BATCH_BYTES, Pending},
+    state::{EntryId, Pending},
 };
 
-/// The most entries that a consumer gets at once, even if it asks for more. Each takes space in the
-/// log, because it becomes pending.
-pub(crate) const MAX_ENTRIES: usize = 5_000;
-/// The most bytes of the stream metadata of these entries.
-const MAX_METADATA_BYTES: usize = MAX_BATCH_BYTES / 2;
 /// What a pending entry has besides the names of the group and the consumer, at most.
 const METADATA_BYTES: usize = 200;
 
-/// How much a consumer may still get. The rest comes with the next command.
-pub(crate) struct DeliveryCapacity {
-    entries: usize,
-    metadata_bytes: usize,
+/// How much XREADGROUP may still deliver.
+struct DeliveryCapacity {
     reply_bytes: usize,
+    /// Without a count, a command delivers what fits into one write and one reply, and this is the
+    /// rest of that write. With a count, it delivers all that was asked for, or fails.
+    metadata_bytes: Option<usize>,
 }
 
 impl DeliveryCapacity {
-    pub(crate) const ALL: Self = Self {
-        entries: MAX_ENTRIES,
-        metadata_bytes: MAX_METADATA_BYTES,
-        reply_bytes: MAX_REPLY_BYTES,
-    };
-
     /// Returns the entry at index `at` as a reply, and deducts it from the capacity. `None` if it
-    /// does not fit. `names` is the length of the group's name plus that of the consumer's.
-    pub(crate) fn entry(&mut self, stream: &Collection, at: usize, names: usize) -> Option<Reply> {
-        self.entries = self.entries.checked_sub(1)?;
+    /// must wait for the next command. `names` is the length of the group's name plus that of the
+    /// consumer's.
+    fn entry(
+        &mut self,
+        stream: &Collection,
+        at: usize,
+        names: usize,
+    ) -> Result<Option<Reply>, Reply> {
+        let Some(left) = &mut self.metadata_bytes else {
+            let entry = entry_within(stream, at, &mut self.reply_bytes);
+            return entry.ok_or_else(|| Reply::error(TOO_MANY_VALUES)).map(Some);
+        };
         // The metadata of the first entry always fits, however long the names are.
-        let is_first = self.metadata_bytes == MAX_METADATA_BYTES;
-        let left = self.metadata_bytes.checked_sub(METADATA_BYTES + names);
-        self.metadata_bytes = if is_first { left.unwrap_or(0) } else { left? };
-        entry_within(stream, at, &mut self.reply_bytes)
+        let fits = *left > 0;
+        *left = left.saturating_sub(METADATA_BYTES + names);
+        Ok(fits.then(|| entry_within(stream, at, &mut self.reply_bytes)).flatten())
     }
 }
 
@@ -58,7 +56,7 @@ pub(crate) struct GroupRead {
     /// entries are delivered again.
     pub(crate) after: Vec<Option<EntryId>>,
     /// COUNT: the most entries of each stream.
-    pub(crate) most: usize,
+    pub(crate) most: Option<usize>,
     /// NOACK: whether new entries count as acknowledged, and do not become pending.
     pub(crate) confirms: bool,
 }
@@ -77,7 +75,9 @@ impl GroupRead {
         txn: &mut CheckedTxn<'_>,
         now_ms: u64,
     ) -> Result<Option<Reply>, Reply> {
-        let (mut found, mut capacity) = (Vec::new(), DeliveryCapacity::ALL);
+        let metadata_bytes = self.most.is_none().then(|| txn.value_limit().txn_bytes() / 2);
+        let mut capacity = DeliveryCapacity { metadata_bytes, reply_bytes: MAX_REPLY_BYTES };
+        let mut found = Vec::new();
         // Nothing is delivered unless all streams have the group.
         if self.keys.len() > 1 {
             self.keys.iter().try_for_each(|key| self.group_of(txn, key).map(drop))?;
@@ -122,9 +122,9 @@ impl GroupRead {
         let first = group.last.next().map_or(stream.len(), |next| lower_bound(&stream, next));
         let (mut replies, names) = (Vec::new(), self.group.len() + self.consumer.len());
         let mut last = None;
-        for at in (first..stream.len()).take(self.most) {
+        for at in (first..stream.len()).take(self.most.unwrap_or(usize::MAX)) {
             quota::step(1)?;
-            let Some(reply) = capacity.entry(&stream, at, names) else { break };
+            let Some(reply) = capacity.entry(&stream, at, names)? else { break };
             quota::push(&mut replies, reply)?;
             let id = stream.at(at).map_or(EntryId::default(), EntryId::of);
             last = Some(id);
@@ -151,7 +151,7 @@ impl GroupRead {
         let names = self.group.len() + self.consumer.len();
         let indexes = after.next().map_or(0..0, |next| stream.pending_of(&self.group, next));
         search(&stream, indexes, Some(&self.consumer), |one| {
-            if replies.len() == self.most {
+            if Some(replies.len()) == self.most {
                 return Ok(false);
             }
             quota::step(ENTRY_STEPS)?;
@@ -159,7 +159,7 @@ impl GroupRead {
                 quota::push(&mut replies, deleted(one.id))?;
                 return Ok(true);
             };
-            let Some(reply) = capacity.entry(&stream, at, names) else { return Ok(false) };
+            let Some(reply) = capacity.entry(&stream, at, names)? else { return Ok(false) };
             quota::push(&mut replies, reply)?;
             let deliveries = one.deliveries.saturating_add(1);
             group.set_pending(Pending { delivered_ms: now_ms, deliveries, ..one });

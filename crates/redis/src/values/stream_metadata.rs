@@ -22,6 +22,9 @@ use crate::{
     state::{Edit, EntryId, Operation, Removed, StreamMetadata, compare_marks},
 };
 
+/// From this many bytes of marks on, a change begins another splice: an operation has limits.
+const SPLICE_BYTES: usize = 256 * 1024;
+
 /// Changes of marks that are not written yet: each mark, with `true` to set it or `false` to remove
 /// it.
 #[derive(Default)]
@@ -53,7 +56,7 @@ impl MetadataChanges {
         // The current splice replaces `places` with `marks`, which are in reverse order. `after` is
         // the previous change, which overrides earlier changes of the same mark.
         let (mut places, mut marks, mut after) = (0..0, Vec::new(), None);
-        let mut splices = Vec::new();
+        let (mut splices, mut bytes) = (Vec::new(), 0);
         for (element, stays) in self.0.iter().rev() {
             quota::step(1)?;
             let Some(mark) = StreamMetadata::of(element) else { continue };
@@ -64,14 +67,15 @@ impl MetadataChanges {
             let found = stream.find_mark(&mark);
             let at = found.unwrap_or_else(|at| at);
             let end = at + usize::from(found.is_ok());
-            if end + between >= places.start && places.start >= end {
+            if end + between >= places.start && places.start >= end && bytes < SPLICE_BYTES {
                 let same = stream.range(end..places.start).map(Bytes::copy_from_slice);
+                let same = same.inspect(|mark| bytes += mark.len());
                 marks.extend(same.collect::<Vec<_>>().into_iter().rev());
             } else {
                 splices.push((places, std::mem::take(&mut marks)));
-                places = end..end;
+                (places, bytes) = (end..end, 0);
             }
-            places.start = at;
+            (places.start, bytes) = (at, bytes + element.len());
             marks.extend(stays.then(|| element.clone()));
         }
         drop(stream);

@@ -116,7 +116,7 @@ fn writes_of(operation: &Operation) -> Vec<&Operation> {
         Operation::Batch(all) => all.iter().flat_map(writes_of).collect(),
         Operation::Txn(txn) => {
             let writes = txn.then.iter().chain(&txn.otherwise).filter_map(|part| match part {
-                TxnOperation::Write(write) => Some(write),
+                TxnOperation::Write(write) => Some(write.unnamed()),
                 TxnOperation::Get(_) | TxnOperation::Query(..) => None,
             });
             writes.collect()

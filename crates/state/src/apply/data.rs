@@ -63,6 +63,7 @@ impl Change<'_> {
         self.claims.end_fill(self.id, key);
         if exists {
             let revision = self.take_revision();
+            self.keyspace.reserve_order(key);
             let before = self.keyspace.remove(key);
             self.hash.removed(key, revision);
             self.note(Cause::Deleted, before, None);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Change, ELEMENT_BYTES, Shared, data::check_type};
 use crate::{
-    Cause, CollectionQuery, CollectionResult, Elements, Fields, Outcome, Summary, ValueType,
+    Cause, CollectionQuery, CollectionResult, Elements, Event, Fields, Outcome, Summary, ValueType,
     error::Rejection, map::Record, time::UnixMillis,
 };
 
@@ -25,6 +25,7 @@ impl Change<'_> {
         let expired = fields.expired(self.clock);
         if expired == fields.len() {
             self.expire(&hash);
+            self.name_change(Event::HExpired);
             return 1;
         }
         let count = expired.min(most);
@@ -35,6 +36,7 @@ impl Change<'_> {
                 Ok(CollectionResult::default())
             });
         debug_assert!(removed.is_ok(), "no limit applies to what has expired");
+        self.name_change(Event::HExpired);
         count
     }
 

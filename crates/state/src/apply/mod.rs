@@ -8,7 +8,7 @@
 //! Every successful write takes a new revision, even if it writes the same value, and sets the
 //! key's version to it. All writes of a transaction share one revision, and so do all deletions of
 //! a [`DeleteSlice`](Operation::DeleteSlice). Rejected operations and deletions of missing keys
-//! take no revision, but a session stores their outcome too. A Touch that moves the deadline takes
+//! take no revision, but a session stores their outcome too. A Touch that sets a deadline takes
 //! a revision but leaves the version alone. A version tracks only the value, so changing a TTL does
 //! not break compare-and-set.
 //!
@@ -35,8 +35,12 @@ pub(super) use self::{
 };
 
 use super::{
-    Applied, Cause, Command, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES, Machine, Operation, Outcome,
-    Txn, WriteNumber, codec, history::History, keyspace::Keyspace, map::Record, partition,
+    Applied, Cause, Command, Event, KeyChange, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES, Machine,
+    Operation, Outcome, Txn, WriteNumber, codec,
+    history::{History, event::EVENTS_LEVEL},
+    keyspace::Keyspace,
+    map::Record,
+    partition,
 };
 use crate::{
     error::Rejection,
@@ -147,6 +151,18 @@ impl Change<'_> {
         let keyed = after.as_ref().or(before.as_ref()).filter(|_| self.keyspace.is_divided());
         let partition = keyed.map(|record| partition(record.key()));
         self.history.note(*self.revision, self.id, partition, cause, before, after);
+    }
+
+    /// Gives each change in the history after the first `len` its event.
+    pub(super) fn name_changes(&mut self, len: usize, event: impl Fn(&KeyChange) -> Option<Event>) {
+        if self.feature_level >= EVENTS_LEVEL {
+            self.history.name_after(len, event);
+        }
+    }
+
+    /// Gives the latest change its event.
+    pub(super) fn name_change(&mut self, event: Event) {
+        self.name_changes(self.history.len().saturating_sub(1), |_| Some(event));
     }
 }
 
@@ -273,6 +289,7 @@ impl Machine {
         let before = self.revision;
         let context = Context { machine: self, keyspace, answer_limit, hash };
         let outcome = operation.apply(context).unwrap_or_else(Outcome::Rejected);
+        self.keyspaces.get_mut(&keyspace).into_iter().for_each(Keyspace::release_orders);
         // If `change` has entered the group of databases, leave it. That evicts down to its cap.
         if let Some(before) = self.databases.change.take() {
             self.leave_group(before, hash);

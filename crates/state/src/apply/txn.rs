@@ -49,7 +49,8 @@ impl Change<'_> {
         }
         let hashed_reads = txn.hashed_reads.as_ref();
         let succeeded = hashed_reads.is_none_or(|hashed_reads| self.is_untouched(hashed_reads))
-            && txn.compares.iter().all(|compare| self.holds(compare));
+            && txn.compares.iter().all(|compare| self.holds(compare))
+            && self.history.are_untouched(self.id, Some(self.keyspace), &txn.compares);
         let branch = if succeeded { &txn.then } else { &txn.otherwise };
         let mut forecast = Forecast::at_level(self.feature_level);
         for operation in branch {
@@ -184,7 +185,7 @@ impl Change<'_> {
         Ok(results)
     }
 
-    /// Whether a compare holds now.
+    /// Whether a compare holds now, as far as the record of its key tells.
     pub(crate) fn holds(&self, compare: &Compare) -> bool {
         let record = self.keyspace.live(&compare.key, self.clock);
         match &compare.test {
@@ -199,6 +200,9 @@ impl Change<'_> {
             Test::Fields(fields) => self.has_fields(record, fields),
             Test::Locked(token) => self.holds_lock(&compare.key, *token),
             unchanged @ Test::Unchanged { .. } => *unchanged == Test::unchanged(record),
+            &Test::Untouched { version, deadline, .. } => {
+                Test::Unchanged { version, deadline } == Test::unchanged(record)
+            }
         }
     }
 }
@@ -258,6 +262,15 @@ impl Change<'_> {
 }
 
 impl Test {
+    /// The test of `WATCH` for a key that passed this `Unchanged` at the revision `since`.
+    #[must_use]
+    pub fn watched_since(self, since: u64) -> Self {
+        match self {
+            Self::Unchanged { version, deadline } => Self::Untouched { version, deadline, since },
+            other => other,
+        }
+    }
+
     /// The test that a key still has this record's version and deadline, or is still missing.
     pub(crate) fn unchanged(record: Option<&Record>) -> Self {
         Self::Unchanged {

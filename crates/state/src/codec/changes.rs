@@ -9,13 +9,14 @@ use super::{
     wire::{Reader, Writer},
 };
 use crate::{
-    Cause, Elements, KeyChange, MAX_KEY_BYTES, Position, Summary, ValueType, map::Record,
+    Cause, Elements, Event, KeyChange, MAX_KEY_BYTES, Position, Summary, ValueType, map::Record,
     shards::codec::get_type,
 };
 
 /// Flags of a change.
 const BEFORE: u8 = 1;
 const AFTER: u8 = 2;
+const EVENT: u8 = 4;
 
 /// Encodes changes. `hashes` has the current fields of large hashes, by the index of their change.
 /// With `keys_only`, the values of strings and small hashes are left out.
@@ -27,12 +28,15 @@ pub fn encode_changes(
     let mut out = Writer::default();
     out.u8(VERSION);
     for (place, change) in changes.iter().enumerate() {
-        let KeyChange { at, keyspace, cause, before, after, .. } = change;
+        let KeyChange { at, keyspace, cause, event, before, after, .. } = change;
         for number in [at.revision, at.changes.into(), (*keyspace).into()] {
             out.varint(number);
         }
         out.u8(*cause as u8);
-        out.u8(flag(before.is_some(), BEFORE) | flag(after.is_some(), AFTER));
+        out.u8(flag(before.is_some(), BEFORE)
+            | flag(after.is_some(), AFTER)
+            | flag(event.is_some(), EVENT));
+        event.iter().for_each(|event| out.u8(*event as u8));
         out.bytes(change.key());
         let fields = hashes.get(&place).filter(|_| !keys_only);
         for (record, fields) in [(before, None), (after, fields)] {
@@ -79,7 +83,9 @@ pub fn decode_changes(bytes: Bytes) -> Result<Vec<KeyChange>, DecodeError> {
         let (keyspace, cause) = (reader.varint_u32()?, reader.u8()?);
         let known = Cause::ALL.get(usize::from(cause));
         let cause = *known.ok_or_else(|| reader.unknown("cause", cause.into()))?;
-        let (flags, key) = (reader.flags(BEFORE | AFTER)?, reader.bytes()?);
+        let flags = reader.flags(BEFORE | AFTER | EVENT)?;
+        let event = (flags & EVENT != 0).then(|| Event::get(&mut reader)).transpose()?;
+        let key = reader.bytes()?;
         if key.len() > MAX_KEY_BYTES {
             return Err(reader.inconsistent("a key exceeds its limit"));
         }
@@ -93,7 +99,7 @@ pub fn decode_changes(bytes: Bytes) -> Result<Vec<KeyChange>, DecodeError> {
             Ok(Some(Record::new(&key, &value, value_type, version, deadline, 0)))
         };
         let mut change = KeyChange::new(at, keyspace, cause, record(BEFORE)?);
-        change.after = record(AFTER)?;
+        (change.event, change.after) = (event, record(AFTER)?);
         changes.push(change);
     }
     Ok(changes)

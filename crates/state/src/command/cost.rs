@@ -166,6 +166,7 @@ impl Estimate<'_> {
                 self.cost.growth += end.saturating_sub(old);
                 self.add_metered(self.longest);
             }
+            Operation::Named { write, .. } => self.add(write),
             Operation::Batch(operations) => operations.iter().for_each(|part| self.add(part)),
             Operation::Txn(txn) => {
                 self.add_txn(txn);

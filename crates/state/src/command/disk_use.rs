@@ -39,6 +39,7 @@ impl Operation {
             | Self::CloseSession { .. }
             | Self::SetShards { .. } => true,
             Self::Lock { .. } | Self::KeepLock { .. } => return DiskUse::Lock,
+            Self::Named { write, .. } => return write.disk_use(),
             Self::Step(step) => !matches!(step, ShardStep::Create { .. }),
             Self::Touch { change, .. } => matches!(change, TtlChange::Set(_) | TtlChange::At(_)),
             Self::Take { take, .. } => take.to.is_none(),

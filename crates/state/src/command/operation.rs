@@ -13,9 +13,9 @@ use std::{collections::BTreeMap, marker::PhantomData};
 use bytes::Bytes;
 
 use crate::{
-    BootRecord, Command, Condition, HashEdit, Longest, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,
-    ONE_ELEMENT_BYTES, Outcome, Policy, TableChange, TouchCondition, Touched, Ttl, TtlChange,
-    ValueType,
+    BootRecord, Cause, Command, Condition, Event, HashEdit, Longest, MAX_TXN_ANSWER_BYTES,
+    MAX_VALUE_BYTES, ONE_ELEMENT_BYTES, Outcome, Policy, TableChange, TouchCondition, Touched, Ttl,
+    TtlChange, ValueType,
     apply::{Change, Context, Forecast},
     codec::{
         DecodeError,
@@ -276,6 +276,13 @@ operations! { $
         /// The parts.
         parts: Vec<crate::StringPart>,
     };
+    /// Another operation on keys, whose changes get a name that the operation does not tell.
+    Keys, level 8, number 48: Named {
+        /// The name of the changes in keyspace notifications.
+        event: crate::Event,
+        /// The operation. It has no name of its own.
+        write: Box<Operation>,
+    };
     /// Move or copy a key to another keyspace, with its time to live.
     Alone, level 4, number 35: Relocate {
         /// The source.
@@ -509,7 +516,7 @@ impl Operation {
     }
 
     /// What a [plain](Self::is_plain) operation says about itself.
-    fn facts(&self) -> Option<KeyFacts<'_>> {
+    pub(crate) fn facts(&self) -> Option<KeyFacts<'_>> {
         ask!(self, row => keys: Some(row.facts()), groups: None, alone: None)
     }
 
@@ -708,12 +715,18 @@ impl Change<'_> {
     /// # Panics
     /// If it is not plain. Validation and decoding refuse a group with such a part.
     pub(crate) fn operate(&mut self, operation: &Operation) -> Result<Outcome, Rejection> {
+        let changes = self.history.len();
         let outcome = ask!(operation, row =>
             keys: row.apply(self),
             groups: unreachable!("a group of operations is a part of another one"),
             alone: unreachable!("a part of a group is no operation on keys"),
         );
         self.meter.end_operation();
+        // Keys that expire or are evicted meanwhile keep their own events.
+        self.name_changes(changes, |change| match change.cause() {
+            Cause::Expired | Cause::Evicted => None,
+            _ => Event::of(operation, change),
+        });
         outcome
     }
 }

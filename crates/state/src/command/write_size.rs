@@ -62,7 +62,7 @@ impl Operation {
     /// [`Error::Invalid`].
     pub fn check_usual_size(&self) -> Result<()> {
         self.try_each_part(&|part| {
-            let (what, bytes) = match part {
+            let (what, bytes) = match part.unnamed() {
                 // `Command::check_bytes` checks it against the cluster's limit.
                 Self::Txn(txn) if txn.is_large() => return Ok(()),
                 Self::Txn(txn) if txn.then.len() > MAX_TXN_OPERATIONS => {
@@ -93,7 +93,7 @@ impl Operation {
 
     /// How many elements or fields it names.
     pub fn elements(&self) -> usize {
-        match self {
+        match self.unnamed() {
             Self::Edit { edit, .. } => edit.count(),
             Self::EditHash { edit, .. } => edit.fields(),
             Self::Set { value, value_type, .. } if value_type.has_elements() => {

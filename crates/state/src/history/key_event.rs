@@ -1,7 +1,7 @@
 //! A change of a key without its values. Keyspace notifications, client-side caches and blocked
 //! clients need no more, so a node keeps such events after the history has dropped the values.
 
-use crate::{Cause, KeyChange, Position, Summary, ValueType, map::Record};
+use crate::{Cause, Event, KeyChange, Position, Summary, ValueType, map::Record};
 
 /// A change without its values.
 #[derive(Clone, Copy)]
@@ -17,6 +17,7 @@ pub(crate) struct KeyEvent<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyEffect {
     pub(crate) cause: Cause,
+    event: Option<Event>,
     /// `None` if the key is gone.
     value_type: Option<ValueType>,
     has_ttl: bool,
@@ -29,6 +30,7 @@ impl KeyChange {
         let deadline = self.after.as_ref().and_then(Record::deadline);
         let effect = KeyEffect {
             cause: self.cause,
+            event: self.event,
             value_type: self.after.as_ref().map(Record::value_type),
             has_ttl: deadline.is_some(),
             keeps_ttl: deadline.is_some()
@@ -42,7 +44,7 @@ impl KeyEvent<'_> {
     /// Builds a *stub*: the smallest change with this event. Its values are empty, and its versions
     /// and deadlines are 0.
     pub(crate) fn to_stub(self) -> KeyChange {
-        let KeyEffect { cause, value_type, has_ttl, keeps_ttl } = self.effect;
+        let KeyEffect { cause, event, value_type, has_ttl, keeps_ttl } = self.effect;
         let record = |value_type: ValueType| {
             let buffer = &mut Summary::buffer();
             let value = match value_type.has_elements() {
@@ -59,7 +61,7 @@ impl KeyEvent<'_> {
             None => (cause != Cause::Cleared).then(|| record(ValueType::String)),
         };
         let mut stub = KeyChange::new(self.at, self.keyspace, cause, before);
-        (stub.after, stub.is_stub) = (after, true);
+        (stub.event, stub.after, stub.is_stub) = (event, after, true);
         stub
     }
 }

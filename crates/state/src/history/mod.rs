@@ -18,8 +18,10 @@
 //!    [`History::shed`].
 
 pub(crate) mod changes;
+pub(crate) mod event;
 pub(crate) mod key_event;
 pub(crate) mod trimmed;
+mod watched_keys;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,6 +37,7 @@ use super::{
 use crate::{
     apply::prefetch::MOST_RECORDS,
     history::{
+        event::Event,
         key_event::KeyEvent,
         trimmed::{Floors, TrimmedKeys},
     },
@@ -87,6 +90,8 @@ pub struct KeyChange {
     pub(super) at: Position,
     pub(super) keyspace: u32,
     pub(super) cause: Cause,
+    /// `None` if the cause and the type of the key tell it.
+    pub(super) event: Option<Event>,
     pub(super) before: Option<Record>,
     pub(super) after: Option<Record>,
     /// Whether the values are gone, and only the [event](KeyEvent::to_stub) is left.
@@ -103,7 +108,8 @@ impl KeyChange {
         let old = |old: &Record| Keyspace::counted(old.own_bytes());
         let counted = CHANGE_BYTES + before.as_ref().map_or(0, old);
         let counted = u32::try_from(counted).expect("a record has far less than 4 GiB");
-        Self { at, keyspace, cause, before, after: None, is_stub: false, counted, partition: None }
+        let (event, after, partition) = (None, None, None);
+        Self { at, keyspace, cause, event, before, after, is_stub: false, counted, partition }
     }
 
     /// The position after this change.
@@ -201,8 +207,8 @@ pub struct WatchedRange {
     /// Only keys in these partitions. Without them, a range in a spread keyspace must be in one
     /// slot.
     pub partitions: Option<PartitionSet>,
-    /// Whether the watch needs only the key, the cause, the new type, and whether the key has a TTL
-    /// or a new one. Such a watch also gets changes whose values the history has dropped.
+    /// Whether the watch needs only the key, the cause, the event, the new type, and whether the
+    /// key has a TTL or a new one. Such a watch also gets changes whose values are dropped.
     pub events_only: bool,
 }
 
@@ -399,6 +405,14 @@ impl History {
                 self.chunks.push_back(chunk);
             }
         }
+    }
+
+    /// Gives each change after the first `len` its event.
+    pub(super) fn name_after(&mut self, len: usize, event: impl Fn(&KeyChange) -> Option<Event>) {
+        let count = self.len.saturating_sub(len);
+        let chunks = self.chunks.iter_mut().rev();
+        let latest = chunks.flat_map(|chunk| Arc::make_mut(&mut chunk.changes).iter_mut().rev());
+        latest.take(count).for_each(|change| change.event = event(change));
     }
 
     /// Rolls back the latest changes until `len` are left.

@@ -46,12 +46,14 @@ use self::{
 };
 use super::{
     AccessHint, Elements, Garbage, PartitionSet, Policy, Summary, ValueType, Versioned,
-    map::Record, partition,
+    map::{Record, RecordMap},
+    partition,
 };
 use crate::{
     eviction::{ghost::Ghost, group::SharedCap},
     keyspace::databases::to_hint_id,
     machine::garbage::Dismantle,
+    planted::{self, Bug},
     time::UnixMillis,
 };
 
@@ -63,6 +65,9 @@ pub(super) use {
 /// From this feature level on, small collections count as packed, and snapshots and the history
 /// have them in that form. In memory they are packed at every level.
 pub const PACKED_LEVEL: u32 = 4;
+
+/// From this feature level on, a key that one command removes and writes again keeps its order.
+const KEPT_ORDER_LEVEL: u32 = 8;
 
 /// Counted bytes of a key besides its name and value. They cover the record's header, its slots in
 /// the map, the eviction queue and the deadline index, and the allocator's rounding. This is
@@ -118,6 +123,9 @@ pub(super) struct Keyspace {
     pub(super) ghost: Ghost,
     /// Derived: the state's feature level.
     pub(super) feature_level: u32,
+    /// The keys that the running command has removed, without their values: see
+    /// [`Self::reserve_order`]. Empty between commands.
+    reserved: RecordMap,
     /// Derived: removed data that is not freed yet.
     garbage: Garbage,
 }
@@ -162,6 +170,7 @@ impl Keyspace {
             divided: None,
             ghost: Ghost::default(),
             feature_level,
+            reserved: RecordMap::default(),
             garbage: Garbage::default(),
         }
     }
@@ -528,8 +537,30 @@ impl Keyspace {
         }
     }
 
+    /// Keeps the order of a key that is about to be removed, in case the same command writes the
+    /// key again. No reader can find such a key missing, so a scan, which goes by the orders, must
+    /// not miss it.
+    pub(super) fn reserve_order(&mut self, key: &[u8]) {
+        // An undivided key would return to its partition, which a scan visits later.
+        let keeps_place = !self.is_divided() || self.place_of(key).is_some();
+        if self.feature_level >= KEPT_ORDER_LEVEL
+            && keeps_place
+            && !planted::has(Bug::RenumberedKey)
+            && let Some(order) = self.get(key).map(Record::order)
+        {
+            self.reserved.insert(Record::new(key, b"", ValueType::String, 0, None, order));
+        }
+    }
+
+    /// Ends the reservations of orders, at the end of a command.
+    pub(super) fn release_orders(&mut self) {
+        if self.reserved.len() > 0 {
+            self.reserved = RecordMap::default();
+        }
+    }
+
     /// Like `put`, with the record that `make` returns for the key's order. An existing key keeps
-    /// its order.
+    /// its order, and so does one whose order is reserved.
     fn put_record(
         &mut self,
         key: &[u8],
@@ -537,6 +568,7 @@ impl Keyspace {
     ) -> (Option<Record>, Record) {
         // `edit` borrows the whole keyspace, so the ghost table moves out meanwhile.
         let mut ghost = std::mem::take(&mut self.ghost);
+        let reserved = self.reserved.get(key).map(Record::order);
         let (old, new, tree) = self.edit(self.place_of(key), |trees| {
             if let Some(slot) = trees.map.get_mut(key) {
                 let new = make(slot.order());
@@ -546,10 +578,12 @@ impl Keyspace {
                 trees.follow_map(&old, new.clone(), 1);
                 return (Some(old), new, tree.flatten());
             }
-            let record = make(trees.next);
+            let record = make(reserved.unwrap_or(trees.next));
             let new = record.clone();
-            trees.next += 1;
-            trees.insert_new(record, if ghost.take(hash(key)) { GHOST_MARK } else { 0 });
+            trees.next += u64::from(reserved.is_none());
+            // Rewriting counts as a use.
+            let is_known = ghost.take(hash(key)) || reserved.is_some();
+            trees.insert_new(record, if is_known { GHOST_MARK } else { 0 });
             (None, new, None)
         });
         self.ghost = ghost;

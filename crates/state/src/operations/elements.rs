@@ -11,7 +11,7 @@
 use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome, Right,
-    Summary, Take, ValueType,
+    Summary, Take, ValueType, WATCH_LEVEL,
     apply::{Change, Forecast, KeyForecast, MeterKey, Pass, check_type},
     codec::{
         DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
@@ -141,7 +141,15 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         };
         change.meter.count_run(current.as_ref(), index);
         // A splice may only reorder elements, which the summary would not show as a change.
-        let reorders = current.is_some() && matches!(edit, Edit::Splice { .. });
+        // And for Redis, `LTRIM` and `LSET` are writes even if the list stays the same.
+        let as_redis = change.feature_level >= WATCH_LEVEL;
+        let length = summary.count as i64;
+        let reorders = match edit {
+            Edit::Splice { .. } => current.is_some(),
+            Edit::Trim(..) => as_redis && current.is_some(),
+            Edit::Replace { at, .. } => as_redis && (-length..length).contains(at),
+            _ => false,
+        };
         change.change_elements(key, value_type, current, reorders, |elements| edit.apply(elements))
     }
 }
@@ -250,6 +258,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
                 Ok(result)
             });
         }
+        change.keyspace.reserve_order(to);
         if change.keyspace.counts_packed() {
             // The first round may evict the target. The second one then frees memory for a new
             // list.

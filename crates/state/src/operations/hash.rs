@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Effort, KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
 use crate::{
     CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
-    MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueType,
+    MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueType, WATCH_LEVEL,
     apply::{
         Change, ELEMENT_BYTES, Forecast, KeyForecast, LEAST_FIELD_BYTES, Meter, MeterKey,
         check_type, is_small_delta, is_small_number,
@@ -215,6 +215,14 @@ impl Change<'_> {
         TtlClocks { now: self.ttl_clock, passed_until: self.passed_until() }
     }
 
+    /// Whether a [`HashEdit::Put`] is a write for Redis even if the hash stays the same: it sets a
+    /// value or a deadline.
+    fn always_writes(&self, edit: &HashEdit) -> bool {
+        let sets = |(_, value, ttl): &(_, Option<_>, _)| value.is_some() || *ttl != Ttl::Never;
+        self.feature_level >= WATCH_LEVEL
+            && matches!(edit, HashEdit::Put(fields) if fields.iter().any(sets))
+    }
+
     /// Applies an edit to a hash in either representation, or to a missing key.
     fn edit_hash(&mut self, key: &[u8], edit: &HashEdit) -> Result<Outcome, Rejection> {
         let current = self.current(key);
@@ -272,7 +280,11 @@ impl Change<'_> {
         self.make_room_to_grow(growth, self.keyspace.bytes_of(&current), Some(&current))?;
         self.count_elements(Some(&current), edit.payload_bytes());
         // As in a packed hash, a write counts even if the value stays the same.
-        let writes = !matches!(edit, HashEdit::Delete(_) | HashEdit::Put(_));
+        let writes = match edit {
+            HashEdit::Set { .. } | HashEdit::Increment { .. } => true,
+            HashEdit::Put(_) => self.always_writes(edit),
+            HashEdit::Delete(_) => false,
+        };
         let clocks = self.ttl_clocks();
         let mut result = 0;
         self.change_elements(key, ValueType::LargeHash, Some(current), writes, |hash| {
@@ -298,7 +310,8 @@ impl Change<'_> {
         let deadline = current.and_then(Record::deadline).map(UnixMillis);
         match packed {
             // Nothing has changed.
-            _ if fields.summary() == before => {}
+            _ if fields.summary() == before && (fields.is_empty() || !self.always_writes(edit)) => {
+            }
             _ if fields.is_empty() => {
                 self.delete(key, true);
             }

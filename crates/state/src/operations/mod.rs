@@ -12,6 +12,7 @@ mod evict;
 mod hash;
 mod keyspaces;
 mod leases;
+mod named;
 mod overwrite;
 mod pieces;
 mod relocate;
@@ -28,7 +29,7 @@ pub use self::{
     overwrite::StringPart,
     relocate::{Relocated, Relocation},
     txn::{
-        Compare, HashedReadSet, Test, Txn, TxnOperation, bytes_of_fields, decode_txn_operation,
+        Compare, HashedReadSet, Test, Txn, TxnOperation, WATCH_LEVEL, decode_txn_operation,
         encode_txn_operation, hash_of_key,
     },
     value::{TouchCondition, Ttl, TtlChange},

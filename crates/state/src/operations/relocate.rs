@@ -2,7 +2,7 @@
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    CollectionResult, Command, Operation, Outcome, PartitionSet, Right, Touched,
+    CollectionResult, Command, Event, Operation, Outcome, PartitionSet, Right, Touched,
     apply::{Context, METERED_LEVEL, Shared},
     codec::{
         DecodeError,
@@ -116,6 +116,7 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
         change.make_room(to.len() + record.value().len(), replaced.as_ref())?;
     }
     change.share(to, &record, tree);
+    change.name_change(if how == Relocation::Move { Event::MoveTo } else { Event::CopyTo });
 
     if how == Relocation::Move {
         let mut change = context.change_of(source)?;
@@ -124,6 +125,9 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
         // The deletion shares the revision of the target's write.
         change.shared = Shared::Taken;
         change.delete(from, exists);
+        if exists {
+            change.name_change(Event::MoveFrom);
+        }
     }
     Ok(Relocated::Done)
 }

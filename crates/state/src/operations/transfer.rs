@@ -66,6 +66,8 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
         if from == to {
             return Ok(Outcome::Collection(CollectionResult::number(1)));
         }
+        // Making room may evict the target.
+        change.keyspace.reserve_order(to);
         let tree = change.keyspace.tree(&source).cloned();
         let counted = change.keyspace.bytes_of(&source);
         let needed = counted + to.len() as u64 - from.len() as u64;

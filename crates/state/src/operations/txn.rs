@@ -27,6 +27,10 @@ use crate::{
     time::UnixMillis,
 };
 
+/// The feature level of [`Test::Untouched`]. From this level on, whatever aborts a `WATCH` in Redis
+/// is a change in the history, even if the key stays the same.
+pub const WATCH_LEVEL: u32 = 8;
+
 /// The most compares and operations of a transaction in a batch.
 const MAX_JOINED_TXN: usize = 64;
 /// The most operations of a transaction that compare all elements of a list: LREM, LINSERT, LPOS.
@@ -55,6 +59,7 @@ const TEST_UNCHANGED: u8 = 5;
 const TEST_UNCHANGED_EXPIRING: u8 = 6;
 const TEST_LOCKED: u8 = 7;
 const TEST_FIELDS: u8 = 8;
+const TEST_UNTOUCHED: u8 = 11;
 
 /// Flags of a transaction with a hashed read set.
 const HAS_FROM: u8 = 1;
@@ -155,6 +160,14 @@ impl Txn {
         self.then.iter().chain(&self.otherwise)
     }
 
+    /// Whether it is the `EXEC` of a client that has watched keys. If a compare fails, the client
+    /// decides whether to try again.
+    pub fn is_watched(&self) -> bool {
+        let is_watch =
+            |one: &Compare| matches!(one.test, Test::Unchanged { .. } | Test::Untouched { .. });
+        self.independent && self.compares.iter().any(is_watch)
+    }
+
     /// Whether a node has made this transaction with an [`OptimisticTxn`](crate::OptimisticTxn),
     /// and will run it again if its read set has changed.
     pub fn is_optimistic(&self) -> bool {
@@ -202,7 +215,7 @@ impl TxnOperation {
     /// updates a stream's consumer groups. Otherwise consumers could not drain a full stream.
     pub(crate) fn may_exceed(&self) -> bool {
         let Self::Write(operation) = self else { return true };
-        matches!(operation, Operation::Edit { edit: Edit::Splice { .. }, .. })
+        matches!(operation.unnamed(), Operation::Edit { edit: Edit::Splice { .. }, .. })
     }
 
     /// The feature level that it needs.
@@ -268,6 +281,13 @@ pub struct Compare {
     pub test: Test,
 }
 
+impl Compare {
+    /// Whether only the history of changes can tell that the condition holds.
+    pub fn needs_history(&self) -> bool {
+        matches!(self.test, Test::Untouched { .. })
+    }
+}
+
 /// The test that a compare applies to its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Test {
@@ -284,10 +304,20 @@ pub enum Test {
         /// The deadline, if there was one.
         deadline: Option<UnixMillis>,
     },
+    /// As `Unchanged`, and no write has touched the key since that read, as `WATCH` demands. Fails
+    /// if the history of changes does not reach back to the read.
+    Untouched {
+        /// The version, which is 0 for a missing key.
+        version: u64,
+        /// The deadline, if there was one.
+        deadline: Option<UnixMillis>,
+        /// The revision of the read.
+        since: u64,
+    },
     /// The token holds the lock that has the key as its name.
     Locked(u64),
     /// Each named field of the hash has this value, or is absent if the value is `None`. A missing
-    /// key has no fields.
+    /// key has no fields. Only release 0.7 and earlier ones propose this test.
     Fields(Vec<(Bytes, Option<Bytes>)>),
 }
 
@@ -299,17 +329,25 @@ impl<'a> Group<'a> for row::Txn<'a> {
         }
     }
 
-    /// A hashed read set needs level 3, and a test of fields level 2.
     fn level(&self) -> u32 {
-        if self.txn.messages.is_some() {
-            return MESSAGES_LEVEL;
-        }
-        if self.txn.hashed_reads.is_some() {
-            return 3;
-        }
-        let tests_fields = |one: &Compare| matches!(one.test, Test::Fields(_));
-        let of_tests = 1 + u32::from(self.txn.compares.iter().any(tests_fields));
-        self.txn.operations().map(TxnOperation::level).fold(of_tests, u32::max)
+        let txn = self.txn;
+        let of_form = match (&txn.messages, &txn.hashed_reads) {
+            (Some(_), _) => MESSAGES_LEVEL,
+            (None, Some(_)) => 3,
+            (None, None) => 1,
+        };
+        let of_tests = txn.compares.iter().map(|one| match one.test {
+            Test::Untouched { .. } => WATCH_LEVEL,
+            Test::Fields(_) => 2,
+            _ => 1,
+        });
+        // The operations of an optimistic transaction have run at the level of its copy.
+        let counts = |one: &&TxnOperation| {
+            txn.hashed_reads.is_none()
+                || matches!(one, TxnOperation::Write(Operation::Named { .. }))
+        };
+        let of_operations = txn.operations().filter(counts).map(TxnOperation::level);
+        of_tests.chain(of_operations).fold(of_form, u32::max)
     }
 
     fn count(&self) -> usize {
@@ -416,7 +454,8 @@ impl<'a> Group<'a> for row::Txn<'a> {
     /// Counts of compares and of the operations in each branch; compares, each a test (1 exists; 2
     /// absent; 3 version: relation, version; 4 value: relation, value; 5 unchanged: version; 6 the
     /// same with a deadline; 7 locked: token; 8 fields: count, each a name, flags (1: present) and
-    /// \[value\]) and its key; operations, where 0 is Get: key, and 255 Query: key, look. With
+    /// \[value\]; 11 untouched: revision, version, flags (1: deadline), \[deadline\]) and its key;
+    /// operations, where 0 is Get: key, and 255 Query: key, look. With
     /// `hashed_reads`, this comes first: flags (1: from, 2: until, 4: staged, 8: messages), \[id of
     /// the staged operations\], revision, \[from\], \[until\], count, hashes of keys (8 bytes
     /// each), \[messages\].
@@ -529,17 +568,17 @@ impl Test {
     fn payload_bytes(&self) -> usize {
         match self {
             Self::Value(_, value) => value.len(),
-            Self::Fields(fields) => bytes_of_fields(fields),
-            Self::Exists(_) | Self::Version(..) | Self::Unchanged { .. } | Self::Locked(_) => 0,
+            Self::Fields(fields) => fields
+                .iter()
+                .map(|(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len))
+                .sum(),
+            Self::Exists(_)
+            | Self::Version(..)
+            | Self::Unchanged { .. }
+            | Self::Untouched { .. }
+            | Self::Locked(_) => 0,
         }
     }
-}
-
-/// Bytes of the names and values that a test compares.
-pub fn bytes_of_fields(fields: &[(Bytes, Option<Bytes>)]) -> usize {
-    let bytes =
-        |(name, value): &(Bytes, Option<Bytes>)| name.len() + value.as_ref().map_or(0, Bytes::len);
-    fields.iter().map(bytes).sum()
 }
 
 fn put_hashed_reads(out: &mut Writer, hashed_reads: &HashedReadSet, txn: &Txn) {
@@ -596,6 +635,13 @@ fn put_test(out: &mut Writer, test: &Test) {
                 out.signed(deadline.0);
             }
         }
+        Test::Untouched { version, deadline, since } => {
+            out.u8(TEST_UNTOUCHED);
+            out.varint(*since);
+            out.varint(*version);
+            out.u8(deadline.is_some().into());
+            deadline.iter().for_each(|deadline| out.signed(deadline.0));
+        }
         Test::Fields(fields) => {
             out.u8(TEST_FIELDS);
             out.varint(fields.len() as u64);
@@ -622,6 +668,13 @@ fn get_test(reader: &mut Reader) -> Result<Test, DecodeError> {
         TEST_UNCHANGED_EXPIRING => Test::Unchanged {
             version: reader.varint()?,
             deadline: Some(UnixMillis(reader.signed()?)),
+        },
+        TEST_UNTOUCHED => Test::Untouched {
+            since: reader.varint()?,
+            version: reader.varint()?,
+            deadline: (reader.flags(1)? != 0)
+                .then(|| reader.signed().map(UnixMillis))
+                .transpose()?,
         },
         TEST_LOCKED => Test::Locked(reader.varint()?),
         TEST_FIELDS => Test::Fields(get_tested_fields(reader)?),

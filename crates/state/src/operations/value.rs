@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
-    Outcome, Right, Score, Summary, ValueType, Versioned,
+    Outcome, Right, Score, Summary, ValueType, Versioned, WATCH_LEVEL,
     apply::{
         Change, Forecast, KeyForecast, METERED_LEVEL, check_type, is_small, is_small_delta,
         is_small_number, parse_number,
@@ -537,7 +537,7 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
         }
         if change.has_passed(deadline) {
             change.delete(self.key, true);
-        } else if deadline != before {
+        } else if deadline != before || deadline.is_some() && change.feature_level >= WATCH_LEVEL {
             change.retime(&current, deadline);
         }
         let value = return_value.then(|| Versioned { deadline, ..versioned(&current) });

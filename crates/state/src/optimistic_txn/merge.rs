@@ -25,29 +25,31 @@ impl OptimisticTxn {
         // For each key, the index in `write_set` of the patch that takes its next overwrite.
         let mut open = BTreeMap::new();
         for write in std::mem::take(&mut self.write_set) {
-            match write {
-                TxnOperation::Write(Operation::Overwrite { key, at, part })
-                    if self.copied.contains_key(&key) =>
+            if let TxnOperation::Write(whole) = &write
+                && let Operation::Overwrite { key, at, part } = whole.unnamed()
+                && self.copied.contains_key(key)
+            {
+                let index = *open.entry(key.clone()).or_insert(self.write_set.len());
+                if index == self.write_set.len() {
+                    // The patch has the event of its first part.
+                    let event = match whole {
+                        Operation::Named { event, .. } => Some(*event),
+                        _ => None,
+                    };
+                    let patch = Operation::Patch { key: key.clone(), parts: Vec::new() };
+                    self.write_set.push(TxnOperation::Write(patch.named(event)));
+                }
+                if let TxnOperation::Write(patch) = &mut self.write_set[index]
+                    && let Operation::Patch { parts, .. } = patch.unnamed_mut()
                 {
-                    let index = *open.entry(key.clone()).or_insert(self.write_set.len());
-                    let part = StringPart { at, bytes: part };
-                    match self.write_set.get_mut(index) {
-                        Some(TxnOperation::Write(Operation::Patch { parts, .. })) => {
-                            parts.push(part)
-                        }
-                        _ => {
-                            let patch = Operation::Patch { key, parts: vec![part] };
-                            self.write_set.push(TxnOperation::Write(patch));
-                        }
-                    }
+                    parts.push(StringPart { at: *at, bytes: part.clone() });
                 }
-                other => {
-                    if !self.keeps_value(&other) {
-                        other.keys().for_each(|key| _ = open.remove(key));
-                    }
-                    self.write_set.push(other);
-                }
+                continue;
             }
+            if !self.keeps_value(&write) {
+                write.keys().for_each(|key| _ = open.remove(key));
+            }
+            self.write_set.push(write);
         }
     }
 

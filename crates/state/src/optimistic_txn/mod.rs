@@ -22,12 +22,12 @@ use bytes::Bytes;
 
 use self::repeatable::{ResultDigest, resolve_deadlines, without_checks};
 use super::{
-    CollectionQuery, CollectionResult, Compare, Condition, Elements, HashedReadSet, LogPosition,
-    MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Messages, Operation, Outcome, Published,
-    Test, Ttl, Txn, TxnOperation, ValueType, Versioned, View,
+    CollectionQuery, CollectionResult, Compare, Condition, Elements, Event, HashedReadSet,
+    LogPosition, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Messages, Operation, Outcome,
+    Published, Test, Ttl, Txn, TxnOperation, ValueType, Versioned, View, WATCH_LEVEL,
     apply::{Change, Meter, Pass, Shared},
     hash_of_key,
-    history::History,
+    history::{History, event::EVENTS_LEVEL},
     keyspace::{is_live, versioned},
     map::Record,
     operations::overwrite_part,
@@ -59,11 +59,12 @@ pub struct OptimisticTxn {
     read_set: BTreeMap<Bytes, Option<Test>>,
     /// The keys that have `None` in `read_set`, in the order of their first writes.
     blind_writes: Vec<Bytes>,
-    /// The conditions on hash fields that held in the snapshot. They replace a test of the whole
-    /// key.
-    field_conditions: Vec<Compare>,
+    /// The conditions of `WATCH` that held in the snapshot. They replace the tests of their keys.
+    conditions: Vec<Compare>,
     /// The writes, in order.
     write_set: Vec<TxnOperation>,
+    /// The event of the next write: see [`Self::name_writes`].
+    event: Option<Event>,
     /// The bytes of keys and values in `write_set`, and the zeros with which it pads strings.
     written_bytes: usize,
     /// For each large string that is changed in part: the bytes that apply would copy, because each
@@ -117,8 +118,9 @@ impl OptimisticTxn {
             whole: None,
             read_set: BTreeMap::new(),
             blind_writes: Vec::new(),
-            field_conditions: Vec::new(),
+            conditions: Vec::new(),
             write_set: Vec::new(),
+            event: None,
             written_bytes: 0,
             copied: BTreeMap::new(),
             kept_copies_bytes: 0,
@@ -259,11 +261,18 @@ impl OptimisticTxn {
             let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched_bytes;
             self.replay_cost = self.replay_cost.saturating_add(cost);
             self.written_bytes = written_bytes;
-            let write = TxnOperation::Write(without_checks(operation));
+            let write = TxnOperation::Write(without_checks(operation).named(self.event));
+            self.event = self.event.map(|_| Event::Silent);
             self.digest.add(&write, &outcome);
             self.write_set.push(write);
         }
         Ok(outcome)
+    }
+
+    /// Gives the next write that has an effect this event, and the writes after it none. With
+    /// `None`, each write has the event of its operation again.
+    pub fn name_writes(&mut self, event: Option<Event>) {
+        self.event = event.filter(|_| self.view.feature_level >= EVENTS_LEVEL);
     }
 
     /// The most writes, and the most bytes of them. Large transactions need feature level 3.
@@ -328,7 +337,8 @@ impl OptimisticTxn {
     }
 
     /// Whether a compare holds, after the operations so far. The transaction then depends on its
-    /// key, or only on the tested fields of a hash.
+    /// key, or only on the tested fields of a hash. For a [`Test::Untouched`], the caller must also
+    /// ask [`Machine::are_untouched`](crate::Machine::are_untouched).
     pub fn holds(&mut self, compare: &Compare) -> bool {
         self.take_key(&compare.key);
         let holds = self.view.change(Shared::No, |change| change.holds(compare)).0
@@ -336,7 +346,8 @@ impl OptimisticTxn {
         match compare.test {
             // If the key was used before, its state is in the read set, or was written blindly.
             Test::Fields(_) if self.read_set.contains_key(&compare.key) => {}
-            Test::Fields(_) => self.field_conditions.extend(holds.then(|| compare.clone())),
+            Test::Fields(_) => self.conditions.extend(holds.then(|| compare.clone())),
+            Test::Untouched { .. } if holds => self.conditions.push(compare.clone()),
             _ => self.add_to_read_set(&compare.key),
         }
         holds
@@ -354,7 +365,15 @@ impl OptimisticTxn {
     pub fn read(&self) -> impl Iterator<Item = Compare> {
         let found = self.read_set.iter().filter_map(|(key, test)| Some((key, test.as_ref()?)));
         let found = found.map(|(key, test)| Compare { key: key.clone(), test: test.clone() });
-        found.chain(self.field_conditions.iter().cloned())
+        found.chain(self.conditions.iter().cloned())
+    }
+
+    /// The read set, as the conditions of a `WATCH` that begins at the snapshot.
+    pub fn watched(&self) -> impl Iterator<Item = Compare> {
+        self.read().map(|Compare { key, test }| match self.before.feature_level {
+            WATCH_LEVEL.. => Compare { key, test: test.watched_since(self.before.revision) },
+            _ => Compare { key, test },
+        })
     }
 
     /// Lets the commit publish messages, even without writes. That needs
@@ -370,7 +389,7 @@ impl OptimisticTxn {
 
     /// Whether it has read or written a key by its name.
     pub fn uses_keys(&self) -> bool {
-        !self.read_set.is_empty() || !self.field_conditions.is_empty()
+        !self.read_set.is_empty() || !self.conditions.is_empty()
     }
 
     /// Whether it needs a log entry, because it writes or publishes.
@@ -434,7 +453,7 @@ impl OptimisticTxn {
     pub fn into_retried_txn(self) -> Option<Txn> {
         let read = || self.read_set.iter().filter(|(_, test)| test.is_some());
         let is_exact = self.view.value_limit.allows_large()
-            && read().count() + self.field_conditions.len() <= MAX_TXN_OPERATIONS
+            && read().count() + self.conditions.len() <= MAX_TXN_OPERATIONS
             && read().map(|(key, _)| key.len()).sum::<usize>() <= MANY_BYTES;
         self.build_txn(is_exact)
     }
@@ -455,13 +474,14 @@ impl OptimisticTxn {
             let compares = self.read().collect();
             return Some(Txn { compares, then: self.write_set, ..Txn::default() });
         }
-        let is_exact = is_exact || is_small;
+        let has_room = self.read_set.len() + self.conditions.len() <= MAX_TXN_OPERATIONS;
+        let is_exact = is_exact || is_small && has_room;
         let read = self.read_set.iter().filter(|(_, test)| test.is_some() && !is_exact);
         let keys = read.map(|(key, _)| hash_of_key(self.view.id, key)).collect();
         // Apply finds a transaction's partition by its keys, so one without writes needs a compare.
         let named = self.read().take(usize::from(self.write_set.is_empty())).collect();
         let compares =
-            if is_exact { self.read().collect() } else { [named, self.field_conditions].concat() };
+            if is_exact { self.read().collect() } else { [named, self.conditions].concat() };
         let (from, until) = self.deadlines;
         let hashed_reads = Some(HashedReadSet { since: self.before.revision, from, until, keys });
         let messages = match self.messages {

@@ -80,9 +80,11 @@ impl ResultDigest {
         let mut add = |number: i64| {
             self.0 = Some(xxh3_64_with_seed(&number.to_le_bytes(), self.0.unwrap_or(0)));
         };
-        match (operation, outcome) {
+        let write =
+            if let TxnOperation::Write(one) = operation { Some(one.unnamed()) } else { None };
+        match (write, outcome) {
             // Overwrites may be merged for the log, so their results do not count.
-            (TxnOperation::Write(Operation::Overwrite { .. } | Operation::Patch { .. }), _) => {}
+            (Some(Operation::Overwrite { .. } | Operation::Patch { .. }), _) => {}
             (_, Outcome::Incremented { value, .. } | Outcome::HashEdited { result: value }) => {
                 add(*value)
             }

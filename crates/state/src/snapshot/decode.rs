@@ -9,17 +9,17 @@ use bytes::Bytes;
 
 use super::{
     ASSEMBLY, BOOTS, CAUSE_BITS, CHANGES, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
-    FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY,
-    HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST, IS_OPEN, IS_PACKED,
-    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS,
-    STAGED, STATE, SnapshotError, USUAL_SECTION_BYTES, VERSION,
+    FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_EVENT, HAS_LAST_APPLIED,
+    HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST,
+    IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION,
+    SESSIONS, SHARDS, STAGED, STATE, SnapshotError, USUAL_SECTION_BYTES, VERSION,
     section::{Section, announced_bytes, chain},
 };
 use crate::{
-    Cause, DATABASES, DATABASES_LEVEL, DEFAULT_KEYSPACE_NAME, DecodeError, Fields, KeyChange,
-    LARGE_VALUES_LEVEL, LARGEST_VALUE_BYTES, Lease, LogPosition, MAX_KEY_BYTES, MAX_KEYSPACES,
-    MAX_SESSION_OUTCOMES, MAX_SESSIONS, Machine, PartitionSet, Policy, Position, SPREAD_LEVEL,
-    Summary, ValueLimit, ValueType,
+    Cause, DATABASES, DATABASES_LEVEL, DEFAULT_KEYSPACE_NAME, DecodeError, Event, Fields,
+    KeyChange, LARGE_VALUES_LEVEL, LARGEST_VALUE_BYTES, Lease, LogPosition, MAX_KEY_BYTES,
+    MAX_KEYSPACES, MAX_SESSION_OUTCOMES, MAX_SESSIONS, Machine, PartitionSet, Policy, Position,
+    SPREAD_LEVEL, Summary, ValueLimit, ValueType,
     apply::assembly::Assembly,
     codec::{
         decode_applied, decode_membership, decode_table, decode_txn_operation, flag, get_boot,
@@ -365,13 +365,15 @@ impl SnapshotDecoder {
         while reader.left() > 0 {
             let at = take_change_position(reader)?;
             let keyspace = reader.varint_u32()?;
-            let known = HAS_DEADLINE | HAD_VALUE | IS_HASH | IS_COLLECTION;
+            let known = HAS_DEADLINE | HAD_VALUE | HAS_EVENT | IS_HASH | IS_COLLECTION;
             let flags = reader.flags(known << CAUSE_BITS | ((1 << CAUSE_BITS) - 1))?;
             let cause = flags & ((1 << CAUSE_BITS) - 1);
             let Some(cause) = Cause::ALL.get(usize::from(cause)).copied() else {
                 return Err(reader.unknown("cause", cause.into()));
             };
-            let (flags, key) = (flags >> CAUSE_BITS, reader.bytes()?);
+            let flags = flags >> CAUSE_BITS;
+            let event = (flags & HAS_EVENT != 0).then(|| Event::get(reader)).transpose()?;
+            let key = reader.bytes()?;
             let before = if flags & HAD_VALUE == 0 {
                 None
             } else {
@@ -382,7 +384,8 @@ impl SnapshotDecoder {
                 // An old record is in no eviction queue, so its order is 0.
                 Some(record(reader, &key, &value, flags, version, deadline, 0)?)
             };
-            let change = KeyChange::new(at, keyspace, cause, before);
+            let mut change = KeyChange::new(at, keyspace, cause, before);
+            change.event = event;
             self.changes.push((key.to_vec(), change));
         }
         Ok(())

@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::{
     ASSEMBLY, BOOTS, CAUSE_BITS, CHANGES, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
-    FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY,
-    HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST, IS_OPEN, IS_PACKED,
-    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, MAX_SECTION_BYTES, OUTCOME, POSITION, RETIRED,
-    SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, USUAL_SECTION_BYTES, VERSION,
+    FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_EVENT, HAS_LAST_APPLIED,
+    HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST,
+    IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, MAX_SECTION_BYTES, OUTCOME, POSITION,
+    RETIRED, SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, USUAL_SECTION_BYTES, VERSION,
     section::{SectionWriter, chain},
 };
 use crate::{
@@ -332,7 +332,8 @@ fn changes(history: History) -> impl Iterator<Item = SectionWriter> {
         put_change_position(out, change.at);
         out.varint(change.keyspace.into());
         let flags = change.before.as_ref().map_or(0, |old| HAD_VALUE | type_flags(old, true));
-        out.u8(change.cause as u8 | flags << CAUSE_BITS);
+        out.u8(change.cause as u8 | (flags | flag(change.event.is_some(), HAS_EVENT)) << CAUSE_BITS);
+        change.event.iter().for_each(|event| out.u8(*event as u8));
         out.bytes(change.key());
         if let Some(old) = &change.before {
             out.varint(old.version());

@@ -15,7 +15,7 @@
 //! | 6 retired ids | count, ids ascending |
 //! | 7 boot records | count; name (ascending), Raft id, incarnation (16 bytes), boot counter, nonce (8 bytes) |
 //! | 8 sessions, one or many | to the end: 1, id, idle ms, deadline (signed), floor; or 2, id, sequence, `bytes` of an outcome; a session before its outcomes, ids and sequences ascending |
-//! | 9 changes, one or many | floor (revision, changes), then to the end: revision, changes, keyspace, cause and flags (8: deadline, 16: had a value, 64: hash, 128: collection, both: packed), key, \[version, \[deadline (signed)\], value\]; positions ascending |
+//! | 9 changes, one or many | floor (revision, changes), then to the end: revision, changes, keyspace, cause and flags (8: deadline, 16: had a value, 32: event, 64: hash, 128: collection, both: packed), \[event\], key, \[version, \[deadline (signed)\], value\]; positions ascending |
 //! | 10 entries, none or many | keyspace, then to the end: key, version, flags (1: deadline, 2 and 4: marks, 8: hash, 16: collection, both: packed, 32: in its partition), \[deadline (signed)\], order, value; ascending by keyspace, partition and key |
 //! | 11 ghost, none or many | keyspace, chunk, then to the end fingerprints of 2 bytes; chunks ascending |
 //! | 12 claims, none or many | to the end: place, token, deadline (signed); places ascending |
@@ -122,6 +122,8 @@ const IN_PARTITION: u8 = 32;
 const CAUSE_BITS: u8 = 3;
 /// Flag of a change: the key had a value before.
 const HAD_VALUE: u8 = 2;
+/// Flag of a change: its event follows.
+const HAS_EVENT: u8 = 4;
 // Flags of a keyspace.
 const DROPPED: u8 = 1;
 const DIVIDED: u8 = 2;

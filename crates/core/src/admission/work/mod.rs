@@ -89,9 +89,11 @@ threshold! {
 /// For this long, a closed connection does not end long work. A client may close its side after its
 /// last command, and still wait for the reply.
 const GRACE: Duration = Duration::from_secs(1);
-/// The most extra time that the scripts of a request may earn by using new keys, in all its
-/// attempts.
+/// The most extra time that the scripts of a request may get in all its attempts: for new keys, and
+/// on a busy host.
 const MAX_EARNED: Duration = Duration::from_secs(60);
+/// The step by which the deadline of a script moves while the script has CPU time left.
+const STARVED_TIME: Duration = Duration::from_secs(1);
 /// How long work for another node waits for memory while that node holds a large permit. Two nodes
 /// that ask each other would otherwise deadlock.
 const CALLER_PATIENCE_MS: std::ops::Range<u64> = 100..400;
@@ -308,9 +310,12 @@ impl WorkQuota {
             };
         };
         if now >= long.deadline {
-            // On a busy machine, the deadline comes before the end of a script's CPU time.
-            let is_scripts_fault = self.script_deadline.is_some() && long.is_to_blame();
-            return Err(if is_scripts_fault { self.end_script() } else { self.fail_late() });
+            // On a busy host, the deadline comes before a script has had its CPU time.
+            let is_starved = self.script_deadline.is_some() && long.is_to_blame();
+            if is_starved && !self.postpone(STARVED_TIME).is_zero() {
+                return self.check();
+            }
+            return Err(self.fail_late());
         }
         if long.slice.is_none_or(|slice| now >= slice.begun + SLICE) {
             if now >= long.begun + GRACE && long.client.as_ref().is_some_and(Presence::has_gone) {
@@ -324,13 +329,21 @@ impl WorkQuota {
         Ok(())
     }
 
-    /// Gives a script and its request more time, unless the request runs for another node, which
-    /// would not wait longer.
+    /// Gives a script and its request more time.
     fn earn(&mut self, time: Duration) {
-        let Some(long) = self.long.as_mut().filter(|_| self.caller_bytes.is_none()) else { return };
-        let time = time.min(MAX_EARNED.saturating_sub(long.earned));
-        (long.deadline, long.earned) = (long.deadline + time, long.earned + time);
+        let time = self.postpone(time);
         self.script_deadline = self.script_deadline.map(|deadline| deadline.later(time));
+    }
+
+    /// Postpones the deadline of long work by up to `time`, and returns by how much. Work for
+    /// another node gets nothing, because that node would not wait longer.
+    fn postpone(&mut self, time: Duration) -> Duration {
+        let long = self.long.as_mut().filter(|_| self.caller_bytes.is_none());
+        long.map_or(Duration::ZERO, |long| {
+            let time = time.min(MAX_EARNED.saturating_sub(long.earned));
+            (long.deadline, long.earned) = (long.deadline + time, long.earned + time);
+            time
+        })
     }
 
     /// Whether it is the work [for another node](Self::for_caller).

@@ -5,6 +5,10 @@
 //! commands for these keys wait before the log. The hold ends when the transaction succeeds, or
 //! after a short timeout, because the node may have given up.
 //!
+//! The `EXEC` of a client with watched keys gets a hold too, but only if it fails twice in quick
+//! succession, because many clients never retry. Celery does: it watches one hash that all its
+//! workers write.
+//!
 //! The leader sees each failure when it applies the log, so nodes need not ask for a hold. Only
 //! latency depends on holds, never correctness.
 
@@ -34,6 +38,9 @@ const MIN_HOLD: Duration = Duration::from_millis(50);
 /// The timeout of a hold for a large transaction, and the limit for other holds: after a hold has
 /// timed out, the next one lasts four times as long.
 const MAX_HOLD: Duration = Duration::from_secs(1);
+/// The longest hold for the `EXEC` of a client, and the time within which a second failure counts
+/// as a retry.
+const MAX_WATCH_HOLD: Duration = Duration::from_millis(200);
 /// How long a hold is remembered after its timeout.
 const REMEMBERED: Duration = Duration::from_secs(3);
 /// The most timed-out holds that are remembered.
@@ -79,6 +86,8 @@ pub(crate) struct RetryableTxn {
     keys: HashSet<u64>,
     /// Whether it takes long to run and to send again.
     is_large: bool,
+    /// Whether its client decides about a retry, and not its node.
+    is_watched: bool,
 }
 
 impl KeyLocks {
@@ -94,7 +103,7 @@ impl KeyLocks {
     /// Updates the holds after an entry: a failed transaction begins or extends a hold, and any
     /// other outcome ends it. A postponed transaction has not run, and changes nothing.
     pub(crate) fn applied(&self, transactions: Vec<RetryableTxn>, outcomes: &[Applied]) {
-        for RetryableTxn { place, node, keys, is_large } in transactions {
+        for RetryableTxn { place, node, keys, is_large, is_watched } in transactions {
             let outcome = outcomes.get(place).map(|applied| &applied.outcome);
             let has_failed = matches!(outcome, Some(Outcome::Txn { succeeded: false, .. }));
             if !has_failed && !self.any.load(Ordering::Relaxed)
@@ -109,12 +118,18 @@ impl KeyLocks {
                 }
                 let before = holds.timed_out.iter().position(own);
                 let before = before.and_then(|at| holds.timed_out.remove(at));
+                let now = Instant::now();
                 let length = match before {
+                    Some(hold) if is_watched && now < hold.until + MAX_WATCH_HOLD => {
+                        (4 * hold.length).clamp(MIN_HOLD, MAX_WATCH_HOLD)
+                    }
+                    // Only remembers the failure.
+                    _ if is_watched => Duration::ZERO,
                     _ if is_large => MAX_HOLD,
                     Some(hold) => (4 * hold.length).min(MAX_HOLD),
                     None => MIN_HOLD,
                 };
-                let until = Instant::now() + length;
+                let until = now + length;
                 match holds.present.iter_mut().find(|hold| own(hold)) {
                     // The retry failed too, because of writes that came before the hold.
                     Some(hold) => {
@@ -181,10 +196,11 @@ impl RetryableTxn {
     pub(crate) fn among(commands: &[Command]) -> Vec<Self> {
         let dependent = |(place, command)| {
             let node = node_of_optimistic(command)?;
-            let is_large = matches!(
-                &command.operation, Operation::Txn(txn) if txn.staged.is_some() || txn.is_large()
-            );
-            Some(Self { place, node, keys: touched_keys(command), is_large })
+            let Operation::Txn(txn) = &command.operation else { return None };
+            let (is_large, is_watched) = (txn.staged.is_some() || txn.is_large(), txn.is_watched());
+            let watched = txn.compares.iter().map(|one| hash_of_key(command.keyspace, &one.key));
+            let keys = if is_watched { watched.collect() } else { touched_keys(command) };
+            Some(Self { place, node, keys, is_large, is_watched })
         };
         commands.iter().enumerate().filter_map(dependent).collect()
     }
@@ -195,7 +211,7 @@ impl RetryableTxn {
 /// The leader's batches count as another node, by a flipped top bit. Otherwise they would starve
 /// the leader's long scripts.
 fn node_of_optimistic(command: &Command) -> Option<u64> {
-    let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic());
+    let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic() || txn.is_watched());
     let is_batch = is_batch(command);
     command
         .number
@@ -283,6 +299,25 @@ mod tests {
         apply(&held, 2, "hot", true);
         assert!(!is_stopped(&held, 3, "hot", false));
         assert_eq!(held.ended(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watching_client_gets_a_hold_once_it_retries() {
+        let (held, mut exec) = (KeyLocks::default(), write(1, "hot", true));
+        if let Operation::Txn(txn) = &mut exec.operation {
+            txn.independent = true;
+        }
+        let apply = |succeeded| {
+            let outcome = Outcome::Txn { succeeded, results: Vec::new() };
+            let applied = Applied { revision: 1, clock: UnixMillis(0), outcome };
+            held.applied(RetryableTxn::among(std::slice::from_ref(&exec)), &[applied]);
+            is_stopped(&held, 2, "hot", false)
+        };
+        assert!(!apply(false));
+        tokio::time::advance(MAX_WATCH_HOLD).await;
+        assert!(!apply(false), "too late for a retry");
+        assert!(apply(false) && !held.must_wait(&encode_command(&exec)));
+        assert!(!apply(true));
     }
 
     #[test]

@@ -30,7 +30,8 @@ use crate::{
         wrong_answer,
     },
     state::{
-        Applied, LeaseKind, MAX_QUERY_KEYS, Outcome, TxnOperation, Versioned,
+        Applied, Compare, LeaseKind, MAX_QUERY_KEYS, Outcome, Test, TxnOperation, Versioned,
+        WATCH_LEVEL,
         codec::{decode_txn_operation, encode_applied, encode_txn_operation},
     },
     time::UnixMillis,
@@ -144,12 +145,17 @@ fn heads_in(found: Values) -> Vec<Option<Versioned>> {
     found.values.into_iter().map(|found| found.map(head)).collect()
 }
 
-fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
+/// The heads of some keys, and the revision of the read if their shard has [`WATCH_LEVEL`].
+type Heads = (Vec<Option<Versioned>>, Option<u64>);
+
+fn decode_heads(answer: Bytes) -> Result<Heads> {
     let found = |one: Completed| match one.outcome? {
         Outcome::Got(found) => Ok(found),
         _ => Err(wrong_answer()),
     };
-    batch_result_of(decode(answer)?).0.results.into_iter().map(found).collect()
+    let BatchResult { revision, results, .. } = batch_result_of(decode(answer)?).0;
+    let heads = results.into_iter().map(found).collect::<Result<_>>()?;
+    Ok((heads, (revision > 0).then_some(revision)))
 }
 
 /// The memory of the objects that this node builds for its replies to reads of elements.
@@ -219,20 +225,55 @@ impl Frontend {
         consistency: Consistency,
         ctx: Ctx,
     ) -> Result<Vec<Option<Versioned>>> {
-        let (begun, mut all) = (Instant::now(), Vec::with_capacity(keys.len()));
+        Ok(self.heads_at(keyspace, keys, consistency, ctx).await?.0)
+    }
+
+    /// As [`Self::read_set`], for keys on any shard.
+    ///
+    /// # Errors
+    /// As [`Self::heads`].
+    pub async fn read_set_anywhere(
+        &self,
+        keyspace: &KeyspaceName,
+        keys: &[Bytes],
+        ctx: Ctx,
+    ) -> Result<Vec<Compare>> {
+        let (heads, since) = self.heads_at(keyspace, keys, Consistency::Linearizable, ctx).await?;
+        let compare = |(key, found): (&Bytes, Option<Versioned>)| {
+            let (version, deadline) = found.map_or((0, None), |one| (one.version, one.deadline));
+            let test =
+                since.into_iter().fold(Test::Unchanged { version, deadline }, Test::watched_since);
+            Compare { key: key.clone(), test }
+        };
+        Ok(keys.iter().zip(heads).map(compare).collect())
+    }
+
+    /// As [`Self::heads`], with the revision of the first read.
+    async fn heads_at(
+        &self,
+        keyspace: &KeyspaceName,
+        keys: &[Bytes],
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> Result<Heads> {
+        let (begun, mut all, mut first) = (Instant::now(), Vec::with_capacity(keys.len()), None);
+        let shown =
+            |revision| (self.cache.replica().feature_level() >= WATCH_LEVEL).then_some(revision);
         for keys in keys.chunks(MAX_QUERY_KEYS) {
             let query = |keyspace| GetValues { keyspace, keys: keys.to_vec() };
             let here = || self.read_typed(keyspace, query, consistency, ctx.remaining(begun));
-            all.extend(route!(
-                here().await.map(|(_, answer)| heads_in(answer.found)),
+            let (heads, revision): Heads = route!(
+                here().await.map(|(_, answer)| (heads_in(answer.found), shown(answer.revision))),
                 shard => {
                     let request = heads_request(keyspace, consistency, keys);
                     let answer = self.forward(shard, &request, Repeat::Safe, ctx.remaining(begun));
                     Box::pin(answer).await?.map(decode_heads).transpose()
                 }
-            )?);
+            )?;
+            all.extend(heads);
+            first = first.or(revision);
         }
-        Ok(all)
+        Ok((all, first))
     }
 
     /// Answers the call `Heads` of another shard.
@@ -244,9 +285,10 @@ impl Frontend {
         };
         let keys: Vec<_> =
             reads.iter().flat_map(AtomicRead::keys).map(|(key, ..)| key.clone()).collect();
-        let found = self.heads(&keyspace, &keys, consistency, ctx).await?;
+        let (found, revision) = self.heads_at(&keyspace, &keys, consistency, ctx).await?;
         let results = found.into_iter().map(|one| reply(0, Ok(encode_outcome(Outcome::Got(one)))));
-        Ok(encode(&pb::ReadAnswer { results: results.collect(), ..Default::default() }))
+        let (results, revision) = (results.collect(), revision.unwrap_or(0));
+        Ok(encode(&pb::ReadAnswer { results, revision, ..Default::default() }))
     }
 
     /// Answers the call `Claim` of another shard: who holds a lock or a fill lease.

@@ -481,7 +481,8 @@ fn searches(read: &AtomicRead) -> usize {
 /// Whether an operation may share a command with others.
 fn may_join(operation: &Operation) -> bool {
     let is_small = match operation {
-        Operation::Txn(txn) => txn.may_join(),
+        // The leader holds keys only for a transaction that is a command of its own.
+        Operation::Txn(txn) => txn.may_join() && !txn.is_watched(),
         operation => operation.is_plain(),
     };
     // The cluster may refuse a large write, and with it the whole command.

@@ -46,8 +46,8 @@ use crate::{
     },
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
-        Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS,
-        Machine, Operation, Outcome, Query, ValueLimit, WriteNumber,
+        Answer, Applied, Command, Compare, Cost, FEATURE_LEVEL, Found, MAX_BATCH_BYTES,
+        MAX_TXN_OPERATIONS, Machine, Operation, Outcome, Query, ValueLimit, WriteNumber,
         codec::{decode_command, encode_command},
         min_serving_level,
     },
@@ -100,7 +100,7 @@ struct Encoded {
     cost: Cost,
     /// The most bytes that its answer may have.
     answer_bytes: usize,
-    /// See [`Txn::is_optimistic`](crate::state::Txn::is_optimistic).
+    /// Whether the leader may hold keys for it, so that it must not queue behind held writes.
     is_optimistic: bool,
     /// See [`Ctx::in_order`].
     is_in_order: bool,
@@ -581,8 +581,7 @@ impl Cache for ReplicatedCache {
             (None, _) => usize::MAX,
         };
         let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
-        let is_optimistic =
-            matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic());
+        let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic() || txn.is_watched());
         // Only a write from another shard has a number already. It must stay within that term.
         let only_term = command.number.map(|caller| caller.term);
         loop {
@@ -753,6 +752,10 @@ impl ReplicaInfo for ReplicatedCache {
         // Refreshes `self.level`.
         self.has_level(FEATURE_LEVEL);
         self.level.load(Ordering::Relaxed)
+    }
+
+    fn are_untouched(&self, keyspace: u32, compares: &[Compare]) -> bool {
+        self.state().are_untouched(keyspace, compares)
     }
 
     fn value_limit(&self) -> ValueLimit {

@@ -16,14 +16,17 @@ use crate::{
     error::{Error, Result},
     service::{MAX_ATOMIC_READ_BYTES, outcomes::typed},
     state::{
-        ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Extent, Operation,
-        OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType, Versioned, View,
-        Wanted,
+        ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Event, Extent,
+        Operation, OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType,
+        Versioned, View, Wanted,
     },
 };
 
 /// Checks a right to a part of the keyspace.
 type Check<'a> = &'a dyn Fn(&Extent<'_>, Right) -> Result<()>;
+
+/// Asks the history of changes about the conditions of `WATCH`.
+type AreUntouched<'a> = &'a dyn Fn(&[Compare]) -> bool;
 
 /// The elements that a search of a list compares in one step of the quota.
 const COMPARED_PER_STEP: usize = 8;
@@ -39,6 +42,8 @@ pub struct CheckedTxn<'a> {
     check: Check<'a>,
     /// The keys that the transaction may use. Set only where keys must share a hash slot.
     reach: Option<&'a Reach>,
+    /// Without a history, no watched key counts as untouched.
+    are_untouched: AreUntouched<'a>,
     /// The error that has aborted the transaction. Nothing is allowed afterwards.
     aborted: &'a mut Option<Error>,
     /// The number of writes by other transactions before this one.
@@ -53,7 +58,13 @@ impl<'a> CheckedTxn<'a> {
         aborted: &'a mut Option<Error>,
     ) -> Self {
         let others = txn.writes();
-        Self { txn, check, reach: None, aborted, others }
+        Self { txn, check, reach: None, are_untouched: &|_| false, aborted, others }
+    }
+
+    /// Gives the transaction a history of changes that reaches at least up to its copy.
+    #[must_use]
+    pub(super) fn with_history(self, are_untouched: AreUntouched<'a>) -> Self {
+        Self { are_untouched, ..self }
     }
 
     /// Limits the transaction to `reach`, if its keyspace requires keys to share a hash slot.
@@ -217,24 +228,39 @@ impl<'a> CheckedTxn<'a> {
         &mut self,
         run: impl FnOnce(&mut CheckedTxn<'_>) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let Self { txn, check, reach, aborted, others } = self;
-        let (check, reach, others) = (*check, *reach, *others);
-        txn.attempt(|txn| run(&mut CheckedTxn { txn, check, reach, aborted, others }))
+        let Self { txn, check, reach, are_untouched, aborted, others } = self;
+        let (check, reach, are_untouched, others) = (*check, *reach, *are_untouched, *others);
+        txn.attempt(|txn| {
+            run(&mut CheckedTxn { txn, check, reach, are_untouched, aborted, others })
+        })
     }
 
-    /// Whether a condition, such as that of a `WATCH`, holds. Call this before the transaction's
-    /// first operation.
+    /// Runs the writes of one command. The first one that has an effect sends `event` as its
+    /// keyspace notification, and the others send none.
+    pub fn named<T>(&mut self, event: Event, run: impl FnOnce(&mut Self) -> T) -> T {
+        self.txn.name_writes(Some(event));
+        let done = run(self);
+        self.txn.name_writes(None);
+        done
+    }
+
+    /// Whether the conditions of `WATCH` hold. Call this before the transaction's first operation.
     ///
     /// # Errors
-    /// If the caller may not read the key.
-    pub fn holds(&mut self, compare: &Compare) -> Result<bool> {
-        self.allow(&Extent::key(&compare.key), Right::Read)?;
-        Ok(self.txn.holds(compare))
+    /// If the caller may not read a key.
+    pub fn holds(&mut self, compares: &[Compare]) -> Result<bool> {
+        for compare in compares {
+            self.allow(&Extent::key(&compare.key), Right::Read)?;
+            if !self.txn.holds(compare) {
+                return Ok(false);
+            }
+        }
+        Ok(!compares.iter().any(Compare::needs_history) || (self.are_untouched)(compares))
     }
 
-    /// The read set, as conditions that hold until a key changes.
-    pub fn read(&self) -> impl Iterator<Item = Compare> {
-        self.txn.read()
+    /// As [`OptimisticTxn::watched`].
+    pub fn watched(&self) -> impl Iterator<Item = Compare> {
+        self.txn.watched()
     }
 
     /// The keys that the operations have written so far.

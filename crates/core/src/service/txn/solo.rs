@@ -157,7 +157,7 @@ impl Frontend {
     ) -> Result<Vec<Compare>> {
         let read = |txn: &mut CheckedTxn<'_>, _| {
             keys.iter().try_for_each(|key| txn.get(key).map(drop))?;
-            Ok(txn.read().collect())
+            Ok(txn.watched().collect())
         };
         let (reach, consistency) = (Reach::of(keys), Consistency::Linearizable);
         let (optimistic, read_set) =
@@ -294,8 +294,10 @@ impl Frontend {
         let check =
             |part: &Extent<'_>, right| self.cache.permissions().check_right(id, part, right, ctx);
         let (now, mut aborted) = (optimistic.clock(), None);
+        let history = |compares: &[Compare]| self.cache.replica().are_untouched(id, compares);
         let done = work.run(|| {
-            transaction(&mut CheckedTxn::new(optimistic, &check, &mut aborted).within(reach), now)
+            let txn = CheckedTxn::new(optimistic, &check, &mut aborted);
+            transaction(&mut txn.within(reach).with_history(&history), now)
         });
         aborted.map_or(done, Err)
     }
@@ -314,14 +316,16 @@ impl Frontend {
             false => PartitionSet::ALL,
         };
         let view = self.frozen(keyspace, Some(partitions), Consistency::Linearizable, ctx).await;
-        let view = match view {
+        let (id, view) = match view {
             // The next attempt finds out where the partitions are.
             Err(error) if error.apart().is_some() => return Ok(false),
-            view => view?.1,
+            view => view?,
         };
         let mut optimistic = OptimisticTxn::new(view);
         Ok(offload(found.len() * ITEM_BYTES, || {
             found.iter().all(|compare| optimistic.holds(compare))
+                && (!found.iter().any(Compare::needs_history)
+                    || self.cache.replica().are_untouched(id, found))
         }))
     }
 
@@ -654,7 +658,7 @@ pub(crate) mod tests {
         let watched =
             Compare { key: "visits".into(), test: Test::Unchanged { version: 0, deadline: None } };
         let transaction = |optimistic: &mut CheckedTxn<'_>, _| {
-            let holds = optimistic.holds(&watched).unwrap();
+            let holds = optimistic.holds(std::slice::from_ref(&watched)).unwrap();
             holds.then(|| optimistic.write(visit()).unwrap());
             holds
         };

@@ -333,7 +333,7 @@ impl Client {
                 let new = stream.as_ref().map_or(usize::MAX, |stream| read.new_entries(stream));
                 let place = ticket.position(key);
                 may_find |= new > place;
-                if new > place.saturating_add(read.most) {
+                if new > place.saturating_add(read.most.unwrap_or(usize::MAX)) {
                     ticket.wake_next(key);
                 }
             }

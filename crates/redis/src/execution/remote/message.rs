@@ -16,7 +16,7 @@ use crate::{
     service::{EXPENSIVE, KeyspaceName},
     session::remote_replies::{REPLY, unpack},
     state::{
-        Command, Compare, Fields, Operation, Test, Txn, bytes_of_fields,
+        Command, Compare, Fields, Operation, Test, Txn,
         codec::{decode_command, encode_command},
     },
 };
@@ -134,10 +134,7 @@ impl RemoteCommand {
     /// conditions of WATCH, texts of scripts, and replies.
     pub(crate) fn bytes(&self) -> (usize, usize) {
         let size = |words: &[Bytes]| words.iter().map(Bytes::len).sum::<usize>();
-        let of_watched = |one: &Compare| match &one.test {
-            Test::Fields(fields) => one.key.len() + bytes_of_fields(fields),
-            _ => one.key.len() + size_of::<Test>(),
-        };
+        let of_watched = |one: &Compare| one.key.len() + size_of::<Test>();
         let (mut sent, mut added) = (0, self.watched().iter().map(of_watched).sum());
         for step in self.steps() {
             match step {

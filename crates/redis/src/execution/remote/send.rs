@@ -49,6 +49,7 @@ use crate::{
     service::{Owner, Reach, Routable, TxnResult, only, run_anywhere},
     session::{caller::ReadModifyWrite, client::Client},
     shortcuts::Shortcut,
+    state::Compare,
     threshold,
 };
 
@@ -84,7 +85,9 @@ impl Origin<'_> {
 impl RemoteCommand {
     /// Whether a batch may run the command.
     pub(crate) fn fits_batch(&self) -> bool {
-        !MAX_ADDED_BYTES.reached_if(self.bytes().1 > MAX_ADDED_BYTES.get())
+        // A batch may run on uncommitted writes, which the history of changes lacks.
+        !self.watched().iter().any(Compare::needs_history)
+            && !MAX_ADDED_BYTES.reached_if(self.bytes().1 > MAX_ADDED_BYTES.get())
     }
 
     /// Whether it has a PUBLISH, whose reply counts the subscribers of the client's node.
@@ -105,8 +108,6 @@ impl Client {
         pieces: Vec<PartitionCommands>,
         libraries: &[LibraryVersion],
     ) -> Vec<Result<RemoteReplies>> {
-        // These commands may read any field of a watched hash, so WATCH must compare whole keys.
-        self.transactions.fields.need_versions(&self.transactions.watched);
         let (begun, this) = (Instant::now(), &*self);
         let send = async |PartitionCommands { partition, commands }: PartitionCommands| {
             let classes: Vec<_> =

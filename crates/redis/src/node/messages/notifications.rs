@@ -44,10 +44,7 @@ use crate::{
     service::{
         ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange, WatchStarts,
     },
-    state::{
-        Cause, KeyChange, PartitionSet, Position, ValueType, Versioned, WatchedRange,
-        database_number, is_database,
-    },
+    state::{KeyChange, PartitionSet, Position, WatchedRange, database_number, is_database},
 };
 
 /// How often to look for new databases.
@@ -186,7 +183,7 @@ impl Notifications {
         let after = change.after().filter(|after| after.value_type.has_elements());
         self.wait_queues.changed(database, change.key(), after.as_ref().map(|one| &one.value[..]));
         let (keyspace, key) = (keyspace_name(database), change.key());
-        for event in events(change) {
+        for event in change.event_names() {
             let of_key = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
             let of_event = format!("__keyevent@{database}__:{event}");
             for published in [
@@ -510,31 +507,4 @@ impl Notifier {
             self.shared.notify(*database, change, false);
         }
     }
-}
-
-/// The events of Redis that come closest. A change does not tell which command made it. A flush has
-/// none, as in Redis.
-fn events(change: &KeyChange) -> impl Iterator<Item = &'static str> {
-    let (before, after) = (change.before(), change.after());
-    let deadline = |value: &Option<Versioned>| value.as_ref().and_then(|value| value.deadline);
-    let expires = deadline(&after).is_some();
-    let event = match change.cause() {
-        Cause::Set => match after.as_ref().map_or(ValueType::String, |after| after.value_type) {
-            ValueType::String => "set",
-            ValueType::Hash | ValueType::LargeHash => "hset",
-            ValueType::Set => "sadd",
-            ValueType::SortedSet => "zadd",
-            ValueType::List => "lpush",
-            ValueType::Stream => "xadd",
-        },
-        Cause::Touched if expires => "expire",
-        Cause::Touched => "persist",
-        Cause::Deleted => "del",
-        Cause::Expired => "expired",
-        Cause::Evicted => "evicted",
-        Cause::Cleared => return None.into_iter().chain(None),
-    };
-    let has_new_deadline = change.cause() == Cause::Set && expires;
-    let expire = (has_new_deadline && deadline(&after) != deadline(&before)).then_some("expire");
-    Some(event).into_iter().chain(expire)
 }

@@ -16,6 +16,7 @@ import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.redisson.Redisson;
 import org.redisson.api.BatchOptions;
+import org.redisson.api.DeletedObjectListener;
 import org.redisson.api.FunctionMode;
 import org.redisson.api.FunctionResult;
 import org.redisson.api.RFuture;
@@ -33,6 +34,19 @@ import org.redisson.api.annotation.REntity;
 import org.redisson.api.annotation.RId;
 import org.redisson.api.geo.GeoSearchArgs;
 import org.redisson.api.geo.GeoUnit;
+import org.redisson.api.listener.IncrByListener;
+import org.redisson.api.listener.ListAddListener;
+import org.redisson.api.listener.ListInsertListener;
+import org.redisson.api.listener.ListRemoveListener;
+import org.redisson.api.listener.ListSetListener;
+import org.redisson.api.listener.ListTrimListener;
+import org.redisson.api.listener.MapPutListener;
+import org.redisson.api.listener.MapRemoveListener;
+import org.redisson.api.listener.ScoredSortedSetAddListener;
+import org.redisson.api.listener.ScoredSortedSetRemoveListener;
+import org.redisson.api.listener.SetAddListener;
+import org.redisson.api.listener.SetRemoveListener;
+import org.redisson.api.listener.SetRemoveRandomListener;
 import org.redisson.api.options.LocalCachedMapOptions;
 import org.redisson.api.stream.StreamAddArgs;
 import org.redisson.api.stream.StreamCreateGroupArgs;
@@ -85,6 +99,7 @@ public class WithRedisson {
     queues();
     locks();
     messages();
+    listeners();
     programs();
 
     var threads = Executors.newFixedThreadPool(THREADS);
@@ -528,6 +543,49 @@ public class WithRedisson {
           expect((long) rounds, stream.size());
           expect(0L, stream.getPendingInfo("group").getTotal());
         });
+  }
+
+  /** Each listener waits for the keyspace event of its own command. */
+  void listeners() {
+    var heard = ConcurrentHashMap.<String>newKeySet();
+    var list = client.<Integer>getList("heard-list");
+    list.addListener((ListAddListener) name -> heard.add("rpush"));
+    list.addListener((ListSetListener) name -> heard.add("lset"));
+    list.addListener((ListInsertListener) name -> heard.add("linsert"));
+    list.addListener((ListRemoveListener) name -> heard.add("lrem"));
+    list.addListener((ListTrimListener) name -> heard.add("ltrim"));
+    list.addListener((DeletedObjectListener) name -> heard.add("del"));
+    var set = client.<Integer>getSet("heard-set");
+    set.addListener((SetAddListener) name -> heard.add("sadd"));
+    set.addListener((SetRemoveListener) name -> heard.add("srem"));
+    set.addListener((SetRemoveRandomListener) name -> heard.add("spop"));
+    var map = client.<Integer, Integer>getMap("heard-map");
+    map.addListener((MapPutListener) name -> heard.add("hset"));
+    map.addListener((MapRemoveListener) name -> heard.add("hdel"));
+    var scores = client.<Integer>getScoredSortedSet("heard-scores");
+    scores.addListener((ScoredSortedSetAddListener) name -> heard.add("zadd"));
+    scores.addListener((ScoredSortedSetRemoveListener) name -> heard.add("zrem"));
+    var counter = client.getAtomicLong("heard-counter");
+    counter.addListener((IncrByListener) name -> heard.add("incrby"));
+    use(
+        "listeners",
+        round -> {
+          list.addAll(List.of(1, 2));
+          list.set(0, 3);
+          list.addAfter(3, 4);
+          list.remove(Integer.valueOf(2));
+          list.trim(0, 0);
+          list.delete();
+          set.addAll(List.of(1, 2));
+          set.remove(1);
+          set.removeRandom();
+          map.fastPut(1, 1);
+          map.fastRemove(1);
+          scores.add(1, 1);
+          scores.remove(1);
+          counter.incrementAndGet();
+        },
+        rounds -> until(() -> heard.size() == 14));
   }
 
   void programs() {
