@@ -170,6 +170,7 @@ impl Estimate<'_> {
                 self.add_base_cost(operation.payload_bytes(), messages.len());
                 self.cost.published += crate::Published::bytes_of(messages);
             }
+            Operation::Named { write, .. } => self.add(write),
             Operation::Batch(operations) => operations.iter().for_each(|part| self.add(part)),
             Operation::Txn(txn) => {
                 self.add_txn(txn);

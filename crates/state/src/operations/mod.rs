@@ -12,6 +12,7 @@ mod evict;
 mod hash;
 mod keyspaces;
 mod leases;
+mod named;
 mod overwrite;
 mod pieces;
 mod publish;
@@ -30,7 +31,7 @@ pub use self::{
     publish::PUBLISH_LEVEL,
     relocate::{Relocated, Relocation},
     txn::{
-        Compare, HashedReadSet, Test, Txn, TxnOperation, bytes_of_fields, decode_txn_operation,
+        Compare, HashedReadSet, Test, Txn, TxnOperation, WATCH_LEVEL, decode_txn_operation,
         encode_txn_operation, hash_of_key,
     },
     value::{TouchCondition, Ttl, TtlChange},
