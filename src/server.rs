@@ -10,7 +10,7 @@
 //! # Shutdown
 //! 1. Report that the node is not ready.
 //! 2. Transfer leadership, and begin no more elections.
-//! 3. Finish the requests in flight, and close the ports.
+//! 3. Finish the requests in flight, close the ports, and wait for popped jobs that go back.
 //! 4. Stop Raft and sync the log.
 //!
 //! The caller owns the sockets and the stop signal, so tests can bind port 0.
@@ -619,7 +619,7 @@ impl Server {
         // The task holds the lock of the data directory. It is released with the task's last write.
         let _ = (&mut self.joining).await;
         self.stop_clients.send_replace(true);
-        // Ends once the requests in flight are finished, after `DRAIN` at the latest.
+        // The requests in flight get `DRAIN`. Popped jobs that go back may take longer.
         let _ = (&mut self.serving_clients).await;
         // The streams of other nodes never end on their own.
         self.serving.shutdown().await;

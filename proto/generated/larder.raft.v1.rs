@@ -641,6 +641,9 @@ pub struct ForwardRequest {
     /// The W3C traceparent of each command. Empty if none of them is traced.
     #[prost(string, repeated, tag = "4")]
     pub traceparents: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Release 0.7 sends none.
+    #[prost(message, optional, tag = "5")]
+    pub id: ::core::option::Option<ForwardId>,
 }
 impl ::prost::Name for ForwardRequest {
     const NAME: &'static str = "ForwardRequest";
@@ -650,6 +653,26 @@ impl ::prost::Name for ForwardRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.raft.v1.ForwardRequest".into()
+    }
+}
+/// Identifies a message with writes, so that its sender can fence it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardId {
+    /// A random number for this start of the sender.
+    #[prost(fixed64, tag = "1")]
+    pub start: u64,
+    /// Rises with each message.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+impl ::prost::Name for ForwardId {
+    const NAME: &'static str = "ForwardId";
+    const PACKAGE: &'static str = "larder.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.raft.v1.ForwardId".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.raft.v1.ForwardId".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -728,6 +751,9 @@ pub struct ReadIndexRequest {
     /// The sender's term after the reads began. With it, the sender counts towards the quorum.
     #[prost(uint64, optional, tag = "4")]
     pub term: ::core::option::Option<u64>,
+    /// A message whose reply is lost. The index must cover all its writes that ever take effect.
+    #[prost(message, optional, tag = "5")]
+    pub fence: ::core::option::Option<ForwardId>,
 }
 impl ::prost::Name for ReadIndexRequest {
     const NAME: &'static str = "ReadIndexRequest";
@@ -744,6 +770,9 @@ pub struct ReadIndexResponse {
     /// The reader must apply at least this entry first.
     #[prost(message, optional, tag = "1")]
     pub read_log: ::core::option::Option<LogId>,
+    /// Whether the leader has heeded the request's fence. Release 0.7 does not.
+    #[prost(bool, tag = "2")]
+    pub has_fenced: bool,
 }
 impl ::prost::Name for ReadIndexResponse {
     const NAME: &'static str = "ReadIndexResponse";
@@ -1209,6 +1238,9 @@ pub struct RunRequest {
     /// How long the sender waits.
     #[prost(uint32, tag = "3")]
     pub timeout_ms: u32,
+    /// Release 0.7 sends none.
+    #[prost(message, optional, tag = "4")]
+    pub id: ::core::option::Option<ForwardId>,
 }
 impl ::prost::Name for RunRequest {
     const NAME: &'static str = "RunRequest";

@@ -21,6 +21,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const LAYERS: &[(&str, u8)] = &[
     ("error", 0),
     ("context", 0),
+    ("finishing", 0),
     ("latch", 0),
     ("time", 0),
     ("terms", 0),

@@ -107,6 +107,10 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::LateExpiry => judges(Judge::Expiry),
         Bug::UnorderedMessages => judges(Judge::Messages) && has_copies && plan.keeps_owners(),
         Bug::AbandonedPop => plan.drills && judges(Judge::Workers),
+        Bug::UnconditionalPutBack
+        | Bug::StaleCommands
+        | Bug::UnawaitedPutBacks
+        | Bug::UnfencedWrites => plan.departures,
         Bug::AbortedChanges => judges(Judge::Watch),
         Bug::UnmovedRenewals => judges(Judge::Renewals) && does(Operation::Move),
         // If something has expired, a new leader's reads wait for its first entry anyway.

@@ -20,6 +20,7 @@ mod command_line;
 mod contents;
 mod copies;
 mod databases;
+mod departures;
 mod elections;
 mod eviction;
 mod failover;
@@ -91,7 +92,8 @@ fn known_events() -> String {
     let traps = Milestone::ALL.iter().map(|milestone| format!("At{milestone:?}"));
     let names: Vec<_> =
         faults.chain(operations.map(|one| format!("{one:?}"))).chain(traps).collect();
-    let others = "ChangeLimits ScaleVoters Recover DropSpread SlowReturn LongFaults SlowPops";
+    let others =
+        "ChangeLimits ScaleVoters Recover DropSpread SlowReturn LongFaults SlowPops Departures";
     format!("{} {others} Election Failover MinorityFaults SplitPair LostQuorum", names.join(" "))
 }
 
@@ -104,6 +106,13 @@ async fn round(number: usize, rig: &mut Rig, plan: &Plan, judges: &Judges) {
         && let Some(target) = Target::find(rig).await
     {
         slow_pops::judge(rig, &target).await;
+        rig.heal().await;
+    }
+    if is_drill
+        && plan.departures
+        && let Some(target) = Target::find(rig).await
+    {
+        departures::judge(rig, &target).await;
         rig.heal().await;
     }
     if is_drill && let Some(target) = Target::find(rig).await {

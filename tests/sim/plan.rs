@@ -56,6 +56,8 @@ pub struct Plan {
     pub databases: u32,
     /// Whether every second round has only faults that leave a majority connected.
     pub drills: bool,
+    /// Whether those rounds also have clients that leave.
+    pub departures: bool,
     /// The milestones at which faults strike.
     pub traps: Vec<Milestone>,
     /// The sizes of the large values that [`Judge::Values`] writes, each once.
@@ -104,6 +106,7 @@ impl Plan {
             // With several shards, each database costs calls between them.
             databases: if count == 1 { pick(&[3, 3, 100]) } else { 3 },
             drills: false,
+            departures: false,
             traps: Vec::new(),
             large_values: Vec::new(),
         };
@@ -153,6 +156,7 @@ impl Plan {
         }
         let renews = random_ratio(1, if plan.moves_keyspaces() { 2 } else { 6 });
         plan.judges.extend((renews && !plan.recoveries).then_some(Judge::Renewals));
+        plan.departures = random_ratio(2, 3) && plan.drills && plan.keeps_owners();
         plan
     }
 

@@ -4,6 +4,8 @@
 
 #[path = "../system/shards/clients.rs"]
 pub mod clients;
+#[path = "../system/shards/departing.rs"]
+pub mod departing;
 #[path = "../system/shards/pacing.rs"]
 pub mod pacing;
 #[path = "../system/shards/promises.rs"]

@@ -125,6 +125,14 @@ pub enum Bug {
     UnorderedMessages,
     /// A node stops waiting for the outcome of a pop at the deadline of its request.
     AbandonedPop,
+    /// A job goes back without its key's deadline, and also after that deadline or a deletion.
+    UnconditionalPutBack,
+    /// An old command begins although its client has closed the connection.
+    StaleCommands,
+    /// A graceful stop does not wait for the jobs that go back.
+    UnawaitedPutBacks,
+    /// A follower does not fence the writes of a broken connection to the leader.
+    UnfencedWrites,
     /// A transaction that aborts leaves its changes in the history that watches read.
     AbortedChanges,
     /// A move leaves the renewals of locks and fill leases behind.

@@ -10,6 +10,7 @@
 pub mod admission;
 pub mod context;
 pub mod credentials;
+pub mod finishing;
 pub mod latch;
 pub mod net;
 pub mod observe;

@@ -36,6 +36,8 @@ use super::{
         pacing,
         pause::Pauses,
         script_cache::Scripts,
+        stalls::Stalls,
+        stopping::{NEEDS_QUORUM, PendingPops},
         topology::{ADDRESS, Port, Topology},
         wait_queues::WaitQueues,
     },
@@ -79,8 +81,8 @@ pub struct Listeners {
     pub cluster: Option<(TcpListener, HostPort)>,
 }
 
-/// Serves clients until `shutdown` is ready, then lets the commands in progress finish. Errors of
-/// clients do not end the server.
+/// Serves clients until `shutdown` is ready, then lets the commands in progress finish, and popped
+/// jobs go back. Errors of clients do not end the server.
 ///
 /// The futures are boxed, so that this crate compiles the server, and not the caller.
 pub fn serve(
@@ -131,6 +133,8 @@ async fn run(listeners: Listeners, deps: Deps, shutdown: BoxFuture<'static, ()>)
         tracking,
         wait_queues,
         pauses: Pauses::new(),
+        stalls: Stalls::new(),
+        pending_pops: PendingPops::default(),
         consistency,
         connections: port.connections,
         topology: address.map(Topology::new),
@@ -173,9 +177,11 @@ async fn run(listeners: Listeners, deps: Deps, shutdown: BoxFuture<'static, ()>)
         _ = async { join!(serve(usual, Port::Usual), serve(of_cluster, Port::CLUSTER)) } => {}
         Some(()) = OptionFuture::from(topology) => {}
         () = node.measure() => {}
+        () = node.stalls.watch() => {}
         () = node.trim() => {}
         () = node.channels.all_subscriptions.tell(&*node.cluster) => {}
     }
+    node.finish_pops(port.drain).await;
 }
 
 /// The protocol on one of the ports.
@@ -237,6 +243,7 @@ fn answer_member(node: &Node, from: u64, words: &[Bytes]) -> Option<Vec<Bytes>> 
         }
         CLIENT => client_command::for_member(node, words),
         SCRIPTS => Some(members::texts_for_member(node, &words[1..])),
+        NEEDS_QUORUM => Some(node.needs_quorum_to_stop().then(Bytes::new).into_iter().collect()),
         FORGET_SCRIPTS => {
             node.scripts.forget();
             Some(Vec::new())

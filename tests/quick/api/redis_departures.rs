@@ -5,6 +5,7 @@
 
 use std::{
     net::Shutdown,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -12,6 +13,7 @@ use futures::FutureExt;
 use larder::{api::grpc::Limits, error::Error};
 use socket2::SockRef;
 use tokio::{
+    io::AsyncReadExt,
     task::yield_now,
     time::{advance, pause, resume},
 };
@@ -32,6 +34,11 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
         assert!(begun.elapsed() < PATIENCE, "{what}");
         yield_now().await;
     }
+}
+
+/// How many writes have tried to put jobs back.
+fn put_backs(cache: &MachineCache) -> usize {
+    cache.calls.lock().unwrap().iter().filter(|(_, ctx)| ctx.puts_back).count()
 }
 
 /// Sends a pipeline, and resets the connection when its first command has waited for so long.
@@ -101,7 +108,6 @@ async fn pop_and_close(
 }
 
 #[tokio::test]
-#[ignore = "it is slow; the long run has it"]
 async fn a_pop_goes_back_if_its_client_has_given_up() {
     const READ: &str = "LRANGE list 0 -1\r\nZRANGE sorted 0 -1 WITHSCORES";
     let pops = [
@@ -114,18 +120,11 @@ async fn a_pop_goes_back_if_its_client_has_given_up() {
         "RPOP list\r\nRPOP list\r\nLPOP none\r\nZPOPMIN sorted",
     ];
     let all = "*3 $1 a $1 b $1 c *6 $1 b $4 -inf $1 c $4 3e-9 $1 a $3 1.5 ".replace(' ', "\r\n");
-    // To a node that was stalled, a pop seems quick although its client has given up long ago.
-    let cases = [
-        (2, LONG, Shutdown::Write),
-        (3, LONG, Shutdown::Write),
-        (2, Duration::ZERO, Shutdown::Both),
-    ];
-    for (pop, (version, waited, how)) in
-        pops.into_iter().flat_map(|pop| cases.map(|case| (pop, case)))
-    {
+    let cases = [(2, Shutdown::Write), (3, Shutdown::Both)];
+    for (pop, (version, how)) in pops.into_iter().flat_map(|pop| cases.map(|case| (pop, case))) {
         let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
         let pop = if version == 3 { format!("HELLO 3\r\n{pop}") } else { pop.to_owned() };
-        let (_worker, mut other) = pop_and_close(&server, &pop, waited, how).await;
+        let (_worker, mut other) = pop_and_close(&server, &pop, LONG, how).await;
         let (begun, mut found) = (Instant::now(), String::new());
         while found != all {
             assert!(begun.elapsed() < PATIENCE / 6, "{pop}: {found}");
@@ -143,16 +142,12 @@ async fn a_pop_goes_back_after_each_refusal_that_may_pass() {
         Error::DeadlineExceeded("still waiting".into()),
     ] {
         let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
-        // The push, the pop, and the first attempt to put the job back.
-        server.cache.script([None, None, Some(refusal.clone())]);
+        // The push and the pop. Then the first read of the history is refused, and the first write.
+        let refused = || Some(refusal.clone());
+        server.cache.script([None, None, refused(), None, None, refused()]);
         let (_worker, mut other) = pop_and_close(&server, "LPOP list", LONG, Shutdown::Write).await;
-        let begun = Instant::now();
-        while other.reply("LLEN list").await != ":3\r\n" {
-            assert!(begun.elapsed() < PATIENCE / 6, "the job is lost after: {refusal}");
-        }
-        let calls = server.cache.calls.lock().unwrap().clone();
-        let attempts = calls.iter().filter(|(_, ctx)| ctx.puts_back).count();
-        assert_eq!(attempts, 2, "{refusal}");
+        until(&format!("a second write after: {refusal}"), || put_backs(&server.cache) == 2).await;
+        other.ask("LLEN list", ":3").await;
         server.stop().await;
     }
 }
@@ -177,10 +172,123 @@ async fn a_transaction_is_never_undone() {
 }
 
 #[tokio::test]
-async fn no_pop_begins_for_a_client_that_has_gone() {
-    for pop in ["GETDEL marker", "RPOPLPUSH list marker", "MULTI\r\nLPOP marker\r\nEXEC"] {
-        let pipeline = format!("RPUSH list 1\r\nLLEN list\r\n{pop}\r\n");
-        assert!(!runs_to_its_end(&pipeline, Duration::ZERO).await, "{pop}");
+async fn a_quick_pop_is_final_once_its_reply_is_written() {
+    let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
+    let (mut client, cache) = (Client::new(&server).await, Arc::clone(&server.cache));
+    pause();
+    client.send(b"RPUSH list a b c d\r\nLPOP list\r\n").await;
+    drop(client);
+    until("the pop begins", || *cache.entered.borrow() == 1).await;
+    cache.gate.close();
+    let is_closed = || server.metrics.encode().contains("larder_redis_connections_open 0");
+    until("the connection ends", is_closed).await;
+    resume();
+    server.stop().await;
+    assert_eq!((*cache.entered.borrow(), put_backs(&cache)), (1, 0));
+}
+
+#[tokio::test]
+async fn a_client_that_has_left_and_still_reads_gets_an_error_for_each_command() {
+    let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
+    let stale =
+        ["SET k old", "APPEND k old", "LPOP list", "BLPOP list 0", "PING", "PUBLISH news 1"];
+    let pipeline = format!("GET k\r\n{}", stale.join("\r\n"));
+    let (mut client, mut other) = pop_and_close(&server, &pipeline, LONG, Shutdown::Write).await;
+    let mut replies = String::new();
+    client.0.read_to_string(&mut replies).await.unwrap();
+    let is_refusal = |line: &str| line.starts_with("-TRYAGAIN") && line.contains("had no effect");
+    let refusals = Vec::from_iter(replies.lines().map(is_refusal));
+    assert_eq!(refusals, [&[false][..], &stale.map(|_| true)].concat(), "{replies}");
+    other.ask("EXISTS k\r\nLLEN list", ":0\n:3").await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_that_sends_without_a_pause_may_close_its_side_at_the_end() {
+    let server = Server::start_with(MachineCache::gated(), Limits::default()).await;
+    let mut client = Client::new(&server).await;
+    pause();
+    client.send(b"INCR n\r\n").await;
+    // The next command always arrives before the node has run the last one.
+    for begun in 1..=8 {
+        until("the next command begins", || *server.cache.entered.borrow() == begun).await;
+        client.send(b"INCR n\r\n").await;
+        if begun == 8 {
+            SockRef::from(&client.0).shutdown(Shutdown::Write).unwrap();
+        }
+        advance(LONG / 5).await;
+        server.cache.gate.add_permits(1);
+    }
+    server.cache.gate.close();
+    resume();
+    client.expect(&String::from_iter((1..=9).map(|n| format!(":{n}\r\n"))), "all replies").await;
+    server.stop().await;
+}
+
+/// A worker gives up on `pops` from a list `a b c` with a TTL of 100 s. Before its node notices,
+/// another client runs commands, and then so many milliseconds pass. Returns the list and its TTL
+/// after the node has stopped, and how many writes have put jobs back.
+async fn after_giving_up(pops: &str, meanwhile: &[&str], ms: i64) -> (String, usize) {
+    let server = Server::start_with(MachineCache::open(), Limits::default()).await;
+    let (mut worker, mut other) = (Client::new(&server).await, Client::new(&server).await);
+    other.ask("RPUSH list a b c\r\nEXPIRE list 100", ":3\n:1").await;
+    let (cache, before) = (Arc::clone(&server.cache), server.cache.revision());
+    let hold = cache.hold_next_reply();
+    worker.send(format!("{pops}\r\n").as_bytes()).await;
+    until("the pop is applied", || cache.revision() > before).await;
+    for command in meanwhile {
+        assert!(!other.reply(command).await.starts_with('-'), "{command}");
+    }
+    cache.pass(ms);
+    pause();
+    advance(LONG).await;
+    resume();
+    drop((worker, other, hold));
+    server.stop().await;
+
+    let server = Server::start_with(cache.copy(), Limits::default()).await;
+    let mut reader = Client::new(&server).await;
+    let found = reader.reply("LRANGE list 0 -1").await + &reader.reply("TTL list").await;
+    drop(reader);
+    server.stop().await;
+    let words = found.lines().filter(|line| !line.starts_with(['*', '$']));
+    (Vec::from_iter(words).join(" "), put_backs(&cache))
+}
+
+#[tokio::test]
+async fn a_job_shares_the_fate_of_its_key() {
+    let cases: [(&[&str], i64, &str); 12] = [
+        (&[], 0, "a b c :100"),
+        (&["RPOP list 2"], 40_000, "a :60"),
+        (&["EXPIRE list 500"], 200_000, "a b c :300"),
+        (&["PERSIST list", "RPOP list 2"], 200_000, "a :-1"),
+        (&["RPOP list 2", "RPUSH list d"], 0, "a d :-1"),
+        (&[], 100_000, ":-2"),
+        (&["RPOP list 2"], 100_000, ":-2"),
+        (&["RPOP list 2", "RPUSH list d"], 100_000, "d :-1"),
+        (&["DEL list", "RPUSH list d"], 0, "d :-1"),
+        (&["RPOP list 2", "DEL list"], 0, ":-2"),
+        (&["RPOP list 2", "FLUSHDB"], 0, ":-2"),
+        (&["DEL other", "SELECT 1", "DEL list", "FLUSHDB"], 0, "a b c :100"),
+    ];
+    for pop in ["LPOP list", "BLPOP list 0", "LMPOP 1 list LEFT"] {
+        for (meanwhile, ms, expected) in cases {
+            let (found, _) = after_giving_up(pop, meanwhile, ms).await;
+            assert_eq!(found, expected, "{pop}, {meanwhile:?}, {ms} ms");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_pops_of_a_pipeline_go_back_in_one_write_unless_it_deletes_their_key() {
+    for (pops, expected, writes) in [
+        ("RPOP list\r\nRPOP list\r\nRPOP list", "a b c :100", 1),
+        ("RPOP list\r\nLPOP list 2", "a b c :100", 2),
+        ("LPOP list 3\r\nDEL list", ":-2", 0),
+        ("LPOP list\r\nDEL list\r\nRPUSH list d", "d :-1", 0),
+        ("DEL list\r\nRPUSH list d\r\nLPOP list", "d :-1", 1),
+    ] {
+        assert_eq!(after_giving_up(pops, &[], 0).await, (expected.into(), writes), "{pops}");
     }
 }
 

@@ -23,9 +23,9 @@ use larder::{
     history::{Event, Kind, Page, Position},
     observe::Figures,
     service::{
-        Administration, AnswerRedis, Cache, ClusterView, Consistency, Ctx, Deliver, Member,
-        Messaging, Published, RaftStatus, ReadCounts, ReadinessCheck, Recovered, ReplicaInfo, Role,
-        Scratch, Status, stage,
+        Administration, AnswerRedis, Cache, ClusterView, Consistency, Ctx, Deletions, Deliver,
+        Member, Messaging, Published, RaftStatus, ReadCounts, ReadinessCheck, Recovered,
+        ReplicaInfo, Role, Scratch, Status, stage,
     },
     state::{
         Answer, Applied, Command, FEATURE_LEVEL, Found, KeyspaceInfo, LogPosition, Machine,
@@ -34,7 +34,7 @@ use larder::{
     store::ClusterId,
     time::UnixMillis,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tonic_types::StatusExt;
 
 use super::{
@@ -50,6 +50,7 @@ pub struct MachineCache {
     /// The time stamped on commands. It advances only when a test says so.
     clock: AtomicI64,
     released: watch::Sender<u64>,
+    deletions: Arc<Deletions>,
     /// Errors for the next calls, in order. `None` lets a call through.
     pub script: Mutex<VecDeque<Option<Error>>>,
     /// The calls received, in order: the beginning of what each asked.
@@ -58,6 +59,8 @@ pub struct MachineCache {
     pub stale_keyspaces: Mutex<VecDeque<u32>>,
     /// Calls wait here for a permit. Once closed, all calls pass.
     pub gate: Semaphore,
+    /// The next write returns its outcome only once the sender of this channel is dropped.
+    held_reply: Mutex<Option<oneshot::Receiver<()>>>,
     /// The number of calls received.
     pub entered: watch::Sender<usize>,
 }
@@ -69,10 +72,12 @@ impl MachineCache {
             machine: Mutex::new(Machine::new()),
             clock: AtomicI64::new(START_MS),
             released: watch::Sender::new(0),
+            deletions: Arc::default(),
             script: Mutex::default(),
             calls: Mutex::default(),
             stale_keyspaces: Mutex::default(),
             gate: Semaphore::new(0),
+            held_reply: Mutex::default(),
             entered: watch::Sender::new(0),
         };
         cache.gate.close();
@@ -89,10 +94,11 @@ impl MachineCache {
 
     fn apply(&self, command: Command) -> Applied {
         let mut machine = self.machine.lock().unwrap();
-        let applied =
-            apply(&mut machine, self.clock.load(Ordering::SeqCst), vec![command]).remove(0);
+        let deletions = self.deletions.among(std::slice::from_ref(&command));
+        let mut applied = apply(&mut machine, self.clock.load(Ordering::SeqCst), vec![command]);
+        self.deletions.applied(deletions, &applied);
         self.released.send_modify(|released| *released += machine.take_released());
-        applied
+        applied.remove(0)
     }
 
     /// Advances the replicated clock and removes expired keys.
@@ -131,6 +137,13 @@ impl MachineCache {
 
     pub fn script(&self, answers: impl IntoIterator<Item = Option<Error>>) {
         self.script.lock().unwrap().extend(answers);
+    }
+
+    /// Applies the next write, but holds its outcome back until the result is dropped.
+    pub fn hold_next_reply(&self) -> oneshot::Sender<()> {
+        let (hold, held) = oneshot::channel();
+        *self.held_reply.lock().unwrap() = Some(held);
+        hold
     }
 
     /// Lets the calls of a [gated](Self::gated) cache pass one by one.
@@ -206,7 +219,11 @@ impl Cache for MachineCache {
         if command.depends_on_value_limit() || command.validate().is_err() {
             command.validate_write(self.machine.lock().unwrap().value_limit())?;
         }
-        Ok(self.apply(command))
+        let (applied, held) = (self.apply(command), self.held_reply.lock().unwrap().take());
+        if let Some(held) = held {
+            let _ = held.await;
+        }
+        Ok(applied)
     }
 
     async fn read(&self, query: Query, consistency: Consistency, ctx: Ctx) -> Result<Answer> {
@@ -246,6 +263,10 @@ impl ReplicaInfo for MachineCache {
 
     fn value_limit(&self) -> larder::state::ValueLimit {
         self.machine.lock().unwrap().value_limit()
+    }
+
+    fn deletions(&self) -> Option<&Arc<Deletions>> {
+        Some(&self.deletions)
     }
 
     fn changes(&self) -> Option<watch::Receiver<u64>> {

@@ -13,6 +13,8 @@ mod commands;
 mod credentials;
 mod databases;
 mod declared;
+mod departing;
+mod departures;
 mod drains;
 mod growth;
 mod grpc;

@@ -96,6 +96,12 @@ impl Redis {
         self.0.write_all(request.as_bytes()).await.unwrap();
     }
 
+    /// Closes the client's side of the connection. It can still read.
+    pub async fn half_close(&mut self) {
+        // The node may have closed the connection already.
+        drop(self.0.shutdown().await);
+    }
+
     /// Sends one command, whose words may have several lines.
     pub async fn send_words(&mut self, words: &[&str]) {
         self.0.write_all(encode(words).as_bytes()).await.unwrap();

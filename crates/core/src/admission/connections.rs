@@ -505,7 +505,8 @@ impl Connection {
     }
 
     /// While this is set, the port does not drop the connection's work, because that would lose a
-    /// popped job. The protocol must then heed [`Self::cut`] itself.
+    /// popped job. The protocol must then heed [`Self::cut`] itself. A port that closes still drops
+    /// the work at the end of its drain time.
     pub fn defer_cut(&self, defers: bool) {
         self.defers_cut.store(defers, Relaxed);
     }
@@ -519,10 +520,7 @@ impl Connection {
     /// after that work, in its task.
     pub(crate) async fn may_drop(&self) {
         let poll = || if self.defers_cut() { Poll::Pending } else { Poll::Ready(()) };
-        tokio::select! {
-            () = std::future::poll_fn(|_| poll()) => {}
-            () = self.port_closed() => {}
-        }
+        std::future::poll_fn(|_| poll()).await;
     }
 
     /// Whether the whole port closes.

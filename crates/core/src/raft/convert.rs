@@ -321,7 +321,7 @@ pub(crate) fn append_result_from_pb(
 }
 
 pub(crate) fn read_index_to_pb(index: u64) -> pb::ReadIndexResponse {
-    pb::ReadIndexResponse { read_log: Some(pb::LogId { term: 0, index }) }
+    pb::ReadIndexResponse { read_log: Some(pb::LogId { term: 0, index }), has_fenced: false }
 }
 
 // ---- errors

@@ -63,6 +63,7 @@ mod transactions;
 mod types;
 mod window;
 
+pub(crate) use crate::proto::raft::ForwardId;
 pub use clock::date::TOLERANCE_MS as DATE_TOLERANCE_MS;
 pub use clock::record::keep_clock;
 pub use clock::{ClockSample, SlewedClock};
@@ -99,6 +100,7 @@ pub use storage::gaps::Gaps;
 pub use storage::replay::{Replayed, replay};
 pub use storage::state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
 pub use transactions::committed_messages::{Committed, CommittedMessages};
+pub use transactions::deletions::{DeletionWatch, Deletions, PendingDeletion};
 pub use transactions::kept_outcomes::{
     FIRST_FORWARDED, KeptOutcome, KeptOutcomes, Verdict, number_forwarded,
 };

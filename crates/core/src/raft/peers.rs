@@ -51,7 +51,10 @@ use self::{
     lifeline::PeerConnector,
     round_trips::RoundTrips,
 };
-use super::{clock::SlewedClock, transactions::leader_runs::Runner};
+use super::{
+    clock::SlewedClock,
+    transactions::{fences::Fences, leader_runs::Runner},
+};
 use crate::{
     net::{Connector, DialTls, Resolver, UnaryCall},
     proto::{
@@ -138,6 +141,7 @@ pub struct Peers {
     /// The `host:port` that each member's clients connect to, by Raft id.
     client_addresses: Mutex<HashMap<u64, String>>,
     runner: Runner,
+    fences: Fences,
     round_trips: RoundTrips,
 }
 
@@ -177,6 +181,7 @@ impl Peers {
             seen_at: Arc::default(),
             client_addresses: Mutex::default(),
             runner: Runner::default(),
+            fences: Fences::default(),
             round_trips: RoundTrips::default(),
         })
     }
@@ -195,6 +200,11 @@ impl Peers {
     /// Runs the transactions of clients while this node leads.
     pub fn runner(&self) -> &Runner {
         &self.runner
+    }
+
+    /// Numbers this node's messages with writes, and fences those of other nodes.
+    pub(crate) fn fences(&self) -> &Fences {
+        &self.fences
     }
 
     /// The round trip times to the other members.

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch::Receiver;
 
-use super::{Consistency, Ctx, RoleId, Router, Tail, TxnResult};
+use super::{Consistency, Ctx, Deletions, RoleId, Router, Tail, TxnResult};
 use crate::{
     error::{Error, Result},
     state::{
@@ -135,6 +135,11 @@ pub trait ReplicaInfo: Send + Sync {
 
     /// The state after the whole log of this node. `None` if this replica has no log.
     fn tail(&self) -> Option<&Arc<Tail>> {
+        None
+    }
+
+    /// The deletions that this replica sees. `None` if it applies no commands.
+    fn deletions(&self) -> Option<&Arc<Deletions>> {
         None
     }
 

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use tokio::time::Instant;
 
 use super::{
-    BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart,
+    BatchResult, Cache, Completed, Consistency, Ctx, DeletionWatch, Overflow, TxnResult, ValuePart,
     cross_shard::reads::{ReadAnywhere, ValueAllowance},
     operations::scan_views::ScanViews,
     queries::{GetValues, TypedAnswer, TypedQuery, Values, ask, typed},
@@ -402,6 +402,11 @@ impl Frontend {
     /// See [`ReplicaInfo::has_slow_network`](super::ReplicaInfo::has_slow_network).
     pub fn has_slow_network(&self) -> bool {
         self.cache.replica().has_slow_network()
+    }
+
+    /// A new watch for deletions of keys. `None` until the node runs.
+    pub fn deletion_watch(&self) -> Option<DeletionWatch> {
+        self.cache.replica().deletions().cloned().map(DeletionWatch::new)
     }
 
     /// Counts the write if `error` says that the state refused it at a limit.

@@ -50,7 +50,8 @@ pub use node::maintenance;
 
 pub use crate::context::{Ctx, RoleId};
 pub use crate::raft::{
-    AnswerRedis, Member, NumberedTxn, RaftStatus, Recovered, Role, RunTxns, Tail, TxnResult,
+    AnswerRedis, DeletionWatch, Deletions, Member, NumberedTxn, RaftStatus, Recovered, Role,
+    RunTxns, Tail, TxnResult,
 };
 pub use crate::state::Published;
 pub use answering::Answering;

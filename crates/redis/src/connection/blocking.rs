@@ -6,14 +6,13 @@
 
 use std::{io::ErrorKind, sync::Arc, time::Duration};
 
-use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Handler, arrived, ends::End};
+use super::{Handler, arrived, departure::has_left_error, ends::End};
 use crate::{
     admission::run_with_restarts,
     error::{Error, Rejection},
-    execution::blocking::poll::PollResult,
+    execution::blocking::{poll::PollResult, taken::Taken},
     node::wait_queues::Ticket,
     planning::{
         command::{Command, Flag, Run},
@@ -67,23 +66,23 @@ impl Handler<'_> {
     pub(super) async fn wait_for(&mut self, wait: Wait) -> Result<(), End> {
         // Its elements go back even if this future is dropped.
         self.connection.defer_cut(false);
-        let PollResult { taken, reply } = self.find(wait).await?;
-        let Some(taken) = taken else { return self.answer(reply).await };
-        let sent = self.deliver(reply).await;
-        match &sent {
-            Ok(()) => taken.arrived(),
-            Err(_) => taken.put_back().await,
+        let mut has_blocked = false;
+        let PollResult { taken, reply } = self.find(wait, &mut has_blocked).await?;
+        let Some(taken) = taken.filter(Taken::can_go_back) else { return self.answer(reply).await };
+        if self.wire.has_left(has_blocked) {
+            self.permit = None;
+            self.reply(has_left_error().into());
+            return Ok(());
         }
-        sent
+        self.deliver(reply).await.map(|()| taken.arrived())
     }
 
     /// Sends a reply with popped elements. After an error, no further byte of it is sent.
     async fn deliver(&mut self, reply: Reply) -> Result<(), End> {
-        if self.wire.has_gone() {
-            return Err(End::Left);
-        }
-        if let Some(end) = self.ended().now_or_never() {
-            return Err(end);
+        // A node that stops still delivers, because it may soon lack the quorum to put back.
+        self.client.peer.check()?;
+        if self.client.is_stranger() {
+            return Err(End::Dismissed);
         }
         self.answer(reply).await?;
         // Wait until the socket has taken the whole reply.
@@ -94,7 +93,7 @@ impl Handler<'_> {
     }
 
     /// Polls the keys until the command has a result, times out or is unblocked.
-    async fn find(&mut self, mut wait: Wait) -> Result<PollResult, End> {
+    async fn find(&mut self, mut wait: Wait, has_blocked: &mut bool) -> Result<PollResult, End> {
         /// The longest time between two polls. Notifications are late while the node hears no
         /// leader.
         const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -179,9 +178,10 @@ impl Handler<'_> {
             }
             let again = Instant::now() + LOOK_AGAIN;
             let is_last = end.is_some_and(|end| end <= again);
+            *has_blocked = true;
             let reads = self.wire.may_read_ahead();
             // Only a read notices a closed connection by itself.
-            if !reads && self.wire.has_gone() {
+            if !reads && self.wire.has_left(true) {
                 return Err(End::Left);
             }
             let takes_messages = self.takes_messages();
@@ -197,7 +197,7 @@ impl Handler<'_> {
                     true => Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK").into(),
                     false => Reply::NullArray.into(),
                 }),
-                more = self.wire.read(0), if reads => if !more? {
+                more = self.wire.read_behind(), if reads => if !more? {
                     return Err(End::Left);
                 },
                 () = arrived(inbox) => {}

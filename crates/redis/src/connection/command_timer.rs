@@ -120,11 +120,6 @@ impl CommandTimer {
         self.stopped.unwrap_or_else(Instant::now)
     }
 
-    /// The duration of the work before the last reply.
-    pub(crate) fn took(&self) -> Duration {
-        self.took
-    }
-
     /// The command that the next reply answers; `None` if that is the present one.
     pub(crate) fn next_unanswered(&self) -> Option<&Read> {
         self.unanswered.front()

@@ -4,6 +4,8 @@
 //! for the log, and `for_leader` commands for the leader's batch. To *settle* is to execute the
 //! waiting commands and write their replies. `begin` settles before a command that runs alone.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{
@@ -54,6 +56,9 @@ impl Handler<'_> {
         if let Ok(command) = admitted {
             self.client.pops |= command.has(Flag::Pops);
             self.present_pop = command.has(Flag::GoesBack).then(|| arguments[..].into());
+            if self.present_pop.is_some() {
+                self.watch_deletions(&arguments);
+            }
             if self.present_pop.is_some() || !self.client.pops {
                 self.connection.defer_cut(self.client.pops);
             }
@@ -99,6 +104,16 @@ impl Handler<'_> {
         Ok(())
     }
 
+    /// Begins to watch the keys of a pop that may go back.
+    fn watch_deletions(&mut self, arguments: &Arguments) {
+        if self.deletions.is_none() {
+            self.deletions = self.node.frontend.deletion_watch().map(Arc::new);
+        }
+        if let Some(watch) = &self.deletions {
+            table::keys_of(arguments).iter().flatten().for_each(|key| watch.add(key));
+        }
+    }
+
     /// Counts the keys of a command for `larder hotkeys`. Queued commands count at their EXEC.
     fn sample(&self, command: &Command, arguments: &Arguments) {
         let queue = self.client.transactions.queue.iter();
@@ -129,7 +144,7 @@ impl Handler<'_> {
             return Ok(());
         };
         // Such a command keeps its elements in another way: see `wait_for`.
-        self.present_pop = None;
+        (self.present_pop, self.deletions) = (None, None);
         // Copy the arguments: they share the read buffer, which a long wait must not keep alive.
         let (own, shown) = (copied(&arguments), SlowRequest::shorten(&arguments));
         drop(arguments);
@@ -171,10 +186,7 @@ impl Handler<'_> {
             Run::Data(plan) => plan(arguments),
             Run::Waiting(begin) => match begin(arguments) {
                 Ok(wait) if writes && !wait.waits => Ok(wait.into_plan()),
-                _ => {
-                    self.begin().await?;
-                    return Ok(Some(begin));
-                }
+                _ => return Ok(self.begin().await?.then_some(begin)),
             },
             Run::Exec => {
                 let queue = self.client.transactions.queue.iter();
@@ -208,14 +220,18 @@ impl Handler<'_> {
                 }
             }
             Run::Subscribe(topics) => {
-                self.begin().await?;
+                if !self.begin().await? {
+                    return Ok(None);
+                }
                 let replies = pubsub::subscribe(&mut self.client, topics, arguments).await;
                 self.write_subscription_replies(replies.unwrap_or_else(|error| vec![error]))
                     .await?;
                 return Ok(None);
             }
             Run::Unsubscribe(topics) => {
-                self.begin().await?;
+                if !self.begin().await? {
+                    return Ok(None);
+                }
                 let replies = pubsub::unsubscribe(&mut self.client, topics, arguments);
                 self.write_subscription_replies(replies).await?;
                 return Ok(None);
@@ -226,12 +242,17 @@ impl Handler<'_> {
                 // INFO shows the commands before it.
                 self.timer.flush(&self.client);
                 self.timer.start();
-                let reply = run(&mut self.client, arguments);
+                let reply = match self.check_present() {
+                    Ok(()) => run(&mut self.client, arguments),
+                    Err(error) => Err(error.into()),
+                };
                 self.answer(reply.unwrap_or_else(|error| error)).await?;
                 return Ok(None);
             }
             Run::Cluster(run) => {
-                self.begin().await?;
+                if !self.begin().await? {
+                    return Ok(None);
+                }
                 let reply = run(&mut self.client, arguments);
                 let reply =
                     client_command::merge_member_replies(&self.client, arguments, reply).await;
@@ -239,7 +260,9 @@ impl Handler<'_> {
                 return Ok(None);
             }
             Run::Node(run) => {
-                self.begin().await?;
+                if !self.begin().await? {
+                    return Ok(None);
+                }
                 let reply = self.client.run_steps(run, arguments).await;
                 if let Some(mut work) = self.client.work_of_reply.take() {
                     self.take_permit(&mut work, &reply);
@@ -263,7 +286,9 @@ impl Handler<'_> {
         else {
             return Ok(false);
         };
-        self.begin().await?;
+        if !self.begin().await? {
+            return Ok(true);
+        }
         let Some(reply) = Box::pin(call.run(&mut self.client)).await else { return Ok(false) };
         self.node.metrics.redis.routed(RedisRoute::CachedCall, 1);
         self.answer(reply).await.map(|()| true)

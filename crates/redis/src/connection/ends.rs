@@ -5,11 +5,12 @@
 //! | [`End::Left`] | run | all are sent |
 //! | [`End::Dismissed`] | run | all are sent |
 //! | [`End::Killed`] | are forgotten | the socket gets what it takes at once |
-//! | [`End::Lost`] | run if they begin within a second of their arrival, and none pops | none |
+//! | [`End::Lost`] | run | none |
 //!
-//! A command that has begun is finished. One that waits, for an element or the end of a pause, ends
-//! without a reply, whatever ends the connection. What a pop outside a transaction has taken goes
-//! back unless its reply was sent (`execution::blocking::taken`, `unsent_pops`).
+//! No command begins once the client has left (`departure`). A command that has begun is finished.
+//! One that waits, for an element or the end of a pause, ends without a reply, whatever ends the
+//! connection. What a pop outside a transaction has taken goes back unless its reply was sent
+//! (`execution::blocking::put_back`, `unsent_pops`).
 //!
 //! If the replies take too long, or others need the memory, the port closes the connection at once.
 //! Then nothing more is sent, and an element goes back as well.

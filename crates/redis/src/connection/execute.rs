@@ -7,7 +7,7 @@
 
 use std::pin::pin;
 
-use super::{Handler, ends::End};
+use super::{Handler, departure::has_left_error, ends::End};
 use crate::{
     admission::{WorkQuota, run_with_restarts},
     error::Error,
@@ -19,6 +19,7 @@ use crate::{
     node::pacing,
     observe::RedisRoute,
     planning::plan::Plan,
+    planted::{self, Bug},
     protocol::reply::Reply,
     session::{caller::ReadModifyWrite, client::ReadIndex},
     state::Right,
@@ -27,10 +28,6 @@ use crate::{
 /// The error of commands whose client has left too many replies unread.
 const UNREAD: &str = "refused, because too many replies are unread; read replies while you send, \
                       or send fewer commands at once";
-
-fn unread() -> Error {
-    Error::ResourceExhausted(UNREAD.into())
-}
 
 impl Handler<'_> {
     /// Runs a command without a batch: operations join the pipeline, and a transaction runs solo.
@@ -51,7 +48,10 @@ impl Handler<'_> {
                 if self.pipeline.has_requests() {
                     self.settle_pipeline().await?;
                 }
-                if let Err(error) = self.client.check_channel(&published.channel, Right::Write) {
+                let is_present = self.check_present();
+                let check_channel =
+                    |()| self.client.check_channel(&published.channel, Right::Write);
+                if let Err(error) = is_present.and_then(check_channel) {
                     self.pipeline.push_reply(error.into());
                     return Ok(());
                 }
@@ -75,7 +75,7 @@ impl Handler<'_> {
         self.node.metrics.redis.routed(RedisRoute::Solo, 1);
         self.has_executed = true;
         self.wire.send().await?;
-        self.may_begin()?;
+        self.check_cut()?;
         self.timer.start();
         // Neighbouring reads that arrived together share a read index. A command between
         // them may have seen a later state than this node has.
@@ -87,9 +87,9 @@ impl Handler<'_> {
             (false, _) => ReadIndex::Own,
         };
         let mut work = self.client.work();
-        let reply = match self.wire.is_over() {
-            true => Err(unread()),
-            false => run_with_restarts!(
+        let reply = match self.may_begin() {
+            Err(error) => Err(error),
+            Ok(()) => run_with_restarts!(
                 work,
                 {
                     let pops = self.client.pops;
@@ -134,7 +134,8 @@ impl Handler<'_> {
             self.join_plain().await;
         }
         while !self.for_leader.is_empty() {
-            if let Some(reply) = self.for_leader.next_reply() {
+            if let Some((reply, revision)) = self.for_leader.next_reply() {
+                self.client.last_write = revision;
                 self.answer(reply).await?;
                 continue;
             }
@@ -153,7 +154,7 @@ impl Handler<'_> {
         self.client.peer.check()?;
         if self.has_executed {
             self.wire.send().await?;
-            self.may_begin()?;
+            self.check_cut()?;
         }
         self.has_executed = true;
         self.timer.start();
@@ -161,9 +162,9 @@ impl Handler<'_> {
             (places, PartitionCommands { partition, commands })
         };
         let (places, pieces): (Vec<_>, Vec<_>) = pieces.into_iter().map(split).unzip();
-        let done = match self.wire.is_over() {
-            true => places.iter().map(|_| Err(unread())).collect(),
-            false => {
+        let done = match self.may_begin() {
+            Err(error) => places.iter().map(|_| Err(error.clone())).collect(),
+            Ok(()) => {
                 let pops = self.client.pops;
                 self.wire.outlast(pops, pin!(self.client.run_batched(pieces, &[]))).await
             }
@@ -171,15 +172,18 @@ impl Handler<'_> {
         // An error also answers the commands. `needs_text`: the leader does not know a script.
         let first = done.first().and_then(|first| first.as_ref().ok());
         let (has_run, needs_text) =
-            first.map_or((true, false), |first| (!first.replies.is_empty(), first.needs_text));
+            first.map_or((true, false), |(first, _)| (!first.replies.is_empty(), first.needs_text));
         for (places, done) in places.into_iter().zip(done) {
-            let replies: Vec<Reply> = match done {
-                Ok(done) => done.replies.into_iter().map(Reply::Encoded).collect(),
-                Err(error) => vec![error.into(); places.len()],
+            let (replies, revision): (Vec<Reply>, _) = match done {
+                Ok((done, at)) => (done.replies.into_iter().map(Reply::Encoded).collect(), at),
+                Err(error) => (vec![error.into(); places.len()], 0),
             };
-            places.into_iter().zip(replies).for_each(|(at, one)| self.for_leader.answer(at, one));
+            for (place, reply) in places.into_iter().zip(replies) {
+                self.for_leader.answer(place, reply, revision);
+            }
         }
-        while let Some(reply) = self.for_leader.next_reply() {
+        while let Some((reply, revision)) = self.for_leader.next_reply() {
+            self.client.last_write = revision;
             self.answer(reply).await?;
         }
         let scripts = &self.node.scripts;
@@ -202,30 +206,45 @@ impl Handler<'_> {
         while let Some(next) = self.for_leader.next_plain() {
             match next {
                 Ok((command, operations)) => self.join(operations, Origin::Remote(command)).await,
-                Err(reply) => self.pipeline.push_reply(reply),
+                Err((reply, revision)) => self.pipeline.push_answered(reply, revision),
             }
         }
     }
 
-    /// Fails if the client has gone, and its next commands are stale or could lose a job.
-    pub(super) fn may_begin(&self) -> Result<(), End> {
-        self.wire.check_fresh()?;
-        let must_end = self.has_given_up
-            || self.client.pops && (self.wire.is_lost() || self.connection.is_cut());
-        if must_end { Err(End::Left) } else { Ok(()) }
+    /// Ends a connection that the port has cut off, and has only left running for its pop.
+    pub(super) fn check_cut(&self) -> Result<(), End> {
+        if self.client.pops && self.connection.is_cut() { Err(End::Left) } else { Ok(()) }
+    }
+
+    /// Refuses the next command if the client has left.
+    pub(super) fn check_present(&mut self) -> Result<(), Error> {
+        let has_left = !planted::has(Bug::StaleCommands) && self.wire.has_left(false);
+        if has_left { Err(has_left_error()) } else { Ok(()) }
+    }
+
+    /// Refuses the next commands on data if the client has left, or does not read.
+    fn may_begin(&mut self) -> Result<(), Error> {
+        self.check_present()?;
+        self.check_unread()
+    }
+
+    fn check_unread(&self) -> Result<(), Error> {
+        if self.wire.is_over() { Err(Error::ResourceExhausted(UNREAD.into())) } else { Ok(()) }
     }
 
     /// Prepares for a command that runs alone, and may take long: the earlier ones are done, and
-    /// their replies leave. That also tells whether the client is still there.
-    pub(super) async fn begin(&mut self) -> Result<(), End> {
+    /// their replies leave. Returns false if the command is refused, and has its reply.
+    pub(super) async fn begin(&mut self) -> Result<bool, End> {
         self.settle().await?;
         // A function library may be replaced meanwhile.
         self.client.libraries = None;
         self.has_executed = true;
         self.wire.send().await?;
-        self.may_begin()?;
+        self.check_cut()?;
         self.timer.start();
-        Ok(())
+        let Err(error) = self.check_present() else { return Ok(true) };
+        self.reply(error.into());
+        Ok(false)
     }
 
     /// Waits until the request may restart as a long request. First sends the pending replies,
@@ -248,7 +267,6 @@ impl Handler<'_> {
     /// Executes the pipeline group by group, and writes the replies after each group.
     pub(super) async fn settle_pipeline(&mut self) -> Result<(), End> {
         if let Some(messages) = self.pipeline.take_messages() {
-            self.may_begin()?;
             self.timer.start();
             Box::pin(self.client.publish_all(messages)).await;
         }
@@ -267,7 +285,7 @@ impl Handler<'_> {
             };
             if self.has_executed && !is_in_command {
                 self.wire.send().await?;
-                self.may_begin()?;
+                self.check_cut()?;
             }
             self.has_executed = true;
             let begun = self.timer.start();
@@ -281,8 +299,9 @@ impl Handler<'_> {
                     continue;
                 }
             }
-            if self.wire.is_over() {
-                self.pipeline.refuse(group, &unread());
+            let allowed = if is_in_command { self.check_unread() } else { self.may_begin() };
+            if let Err(error) = allowed {
+                self.pipeline.refuse(group, &error);
             } else {
                 let (frontend, weight) = (&self.node.frontend, group.size());
                 let (pops, client) = (self.client.pops, &mut self.client);

@@ -1,6 +1,6 @@
 //! A connection: executes the commands of a client in order, and replies to them.
 //!
-//! Replies leave before the next commands begin. If one cannot be written, the client has gone.
+//! Replies leave before the next commands begin. `departure` decides whether the client has left.
 //! `ends` has all ways in which a connection ends, and what becomes of commands and replies then.
 //!
 //! # Flow
@@ -14,6 +14,7 @@
 mod admission;
 mod blocking;
 pub(super) mod command_timer;
+mod departure;
 mod dispatch;
 mod ends;
 mod execute;
@@ -54,6 +55,7 @@ use crate::{
     admission::{Connection, ITEM_BYTES, ResponsePermit, is_large, offload_polls, socket},
     net::Stream,
     observe::{Limit, StepSpans},
+    service::DeletionWatch,
     state::{MAX_TXN_OPERATIONS, MAX_VALUE_BYTES},
 };
 
@@ -80,7 +82,7 @@ pub(crate) async fn serve(
         for_leader: BatchQueue::default(),
         timer: CommandTimer::default(),
         present_pop: None,
-        has_given_up: false,
+        deletions: None,
         commands: 0,
         confirmed_read: None,
         has_executed: false,
@@ -96,7 +98,6 @@ pub(crate) async fn serve(
         handler.refuse();
     }
     let finished = Box::pin(handler.wire.finish()).await;
-    Box::pin(handler.wire.settle_doubt()).await;
     let why = match end {
         End::Lost(error) => return Err(error),
         End::Killed => "another client has sent CLIENT KILL",
@@ -152,8 +153,8 @@ struct Handler<'a> {
     timer: CommandTimer,
     /// The present command, if it is a pop that may go back.
     present_pop: Option<Box<[Bytes]>>,
-    /// Whether the client has closed its side during a slow pop.
-    has_given_up: bool,
+    /// Watches the keys of such pops until all commands have their replies.
+    deletions: Option<Arc<DeletionWatch>>,
     /// Counts the commands.
     commands: u64,
     /// The number of the last read that had a read index, and [`Wire::arrivals`] before it began.
@@ -224,7 +225,7 @@ impl Handler<'_> {
                 self.invalidate();
             }
             self.wire.send().await?;
-            self.may_begin()?;
+            self.check_cut()?;
             if has_sent {
                 // Only now, because the node may not have read while it waited to send.
                 due = self.is_in_request().then(|| Instant::now() + ARRIVAL_TIMEOUT);
@@ -333,6 +334,7 @@ impl Handler<'_> {
         let active = self.timer.last_activity();
         self.timer.settled(&self.client);
         self.pipeline.give_back();
+        self.deletions = None;
         self.client.libraries = None;
         self.connection.set_listening(self.client.is_listening());
         self.connection

@@ -9,7 +9,10 @@
 //! A command that the log refuses for its size is *handed on*: it runs solo instead. The messages
 //! of neighbouring PUBLISH commands travel together too, before all requests.
 
-use std::{collections::VecDeque, iter::repeat_n};
+use std::{
+    collections::VecDeque,
+    iter::{repeat, repeat_n},
+};
 
 use tokio::time::Instant;
 
@@ -60,8 +63,9 @@ pub(crate) struct Pipeline {
     commands: VecDeque<UnansweredCommand>,
     /// The requests of `commands` that are in no group yet.
     requests: VecDeque<Request>,
-    /// The outcomes of the first command so far, and perhaps of those after it.
-    outcomes: VecDeque<Completed>,
+    /// The outcomes of the first command so far, and perhaps of those after it. Each has the
+    /// revision after its group's writes, or 0.
+    outcomes: VecDeque<(Completed, u64)>,
     /// The bytes of values in `outcomes`.
     bytes: usize,
     /// The parts of the last group that the service has postponed. They run next.
@@ -78,6 +82,8 @@ struct UnansweredCommand {
     answer: Answer,
     /// Set if the command runs solo when the log refuses it for a limit.
     solo_fallback: Option<Box<SoloFallback>>,
+    /// The revision after its writes, if it has run elsewhere.
+    revision: u64,
 }
 
 /// What a command needs to run solo.
@@ -169,6 +175,7 @@ impl Pipeline {
             requests,
             answer,
             solo_fallback: None,
+            revision: 0,
         });
     }
 
@@ -190,6 +197,7 @@ impl Pipeline {
             requests,
             answer,
             solo_fallback: None,
+            revision: 0,
         });
     }
 
@@ -204,7 +212,7 @@ impl Pipeline {
     /// command on its keys.
     pub(crate) fn next_handed_on(&mut self) -> Option<RemoteCommand> {
         let searches = self.commands.front()?.solo_fallback.as_ref()?.searches;
-        let is_limit = match self.outcomes.front()?.outcome {
+        let is_limit = match self.outcomes.front()?.0.outcome {
             Err(Error::Invalid(_)) => !searches,
             Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => true,
             _ => false,
@@ -215,6 +223,12 @@ impl Pipeline {
         Some(command)
     }
 
+    /// Adds the reply to a command that has run elsewhere, with the revision after its writes.
+    pub(crate) fn push_answered(&mut self, reply: Reply, revision: u64) {
+        self.push_reply(reply);
+        self.commands.back_mut().into_iter().for_each(|last| last.revision = revision);
+    }
+
     /// Adds a reply that needs no operation.
     pub(crate) fn push_reply(&mut self, reply: Reply) {
         let answer = Box::new(|_: Outcomes<'_>| Ok(reply));
@@ -223,6 +237,7 @@ impl Pipeline {
             outcomes: 0,
             answer,
             solo_fallback: None,
+            revision: 0,
         });
     }
 
@@ -260,20 +275,23 @@ impl Pipeline {
         self.bytes
     }
 
-    /// The reply to the first command if it is done, and the cost of building it, as bytes to copy.
-    pub(crate) fn next_reply(&mut self) -> Option<(Reply, usize)> {
+    /// The reply to the first command if it is done, the cost of building it, as bytes to copy, and
+    /// the revision after its write.
+    pub(crate) fn next_reply(&mut self) -> Option<(Reply, usize, u64)> {
         if !self.has_reply() {
             return None;
         }
-        let UnansweredCommand { outcomes, answer, .. } = self.commands.pop_front()?;
-        let (bytes, items) = self
-            .outcomes
-            .range(..outcomes)
-            .fold((0, outcomes), |sums, one| (sums.0 + one.memory_bytes(), sums.1 + one.items()));
+        let UnansweredCommand { outcomes, answer, revision, .. } = self.commands.pop_front()?;
+        let (bytes, items) =
+            self.outcomes.range(..outcomes).fold((0, outcomes), |sums, (one, _)| {
+                (sums.0 + one.memory_bytes(), sums.1 + one.items())
+            });
         let weight = bytes + items * ITEM_BYTES / 2;
-        let reply = offload(weight, || answer(&mut self.outcomes.drain(..outcomes)));
+        let revision = self.outcomes.range(..outcomes).next().map_or(revision, |first| first.1);
+        let reply =
+            offload(weight, || answer(&mut self.outcomes.drain(..outcomes).map(|one| one.0)));
         self.bytes = if self.outcomes.is_empty() { 0 } else { self.bytes.saturating_sub(bytes) };
-        Some((reply.unwrap_or_else(|error| error), weight))
+        Some((reply.unwrap_or_else(|error| error), weight, revision))
     }
 
     /// Executes a group, or a part of it if `work` must wait. Its latency counts from `begun`.
@@ -340,7 +358,9 @@ impl Pipeline {
                 if self.bytes > MAX_REPLY_BYTES && !is_write {
                     self.fail(&read_too_large(), done.results.len());
                 } else {
-                    self.outcomes.extend(done.results);
+                    let results = std::mem::take(&mut done.results).into_iter().enumerate();
+                    self.outcomes
+                        .extend(results.map(|(place, one)| (one, done.revision_at(place))));
                 }
             }
             Err(error) => {
@@ -393,12 +413,12 @@ impl Pipeline {
 
     /// Gives the next group an error, and does not execute it.
     pub(crate) fn refuse(&mut self, group: RequestBatch, error: &Error) {
-        self.outcomes.extend(group.refuse(error));
+        self.outcomes.extend(group.refuse(error).into_iter().zip(repeat(0)));
     }
 
     /// Gives the next requests an error as their outcome.
     fn fail(&mut self, error: &Error, count: usize) {
-        self.outcomes.extend(repeat_n(error.clone(), count).map(Completed::failed));
+        self.outcomes.extend(repeat_n(error.clone(), count).map(Completed::failed).zip(repeat(0)));
     }
 }
 

@@ -3,10 +3,11 @@
 //! Unread replies count against the node's response budget. A large reply therefore needs a
 //! *permit*: the one that its request already holds, or else a new one, for which it waits.
 
-use std::{io::ErrorKind, time::Duration};
+use std::io::ErrorKind;
 
 use super::{
     Handler,
+    departure::has_left_error,
     ends::End,
     wire::{BACKLOG_BYTES, IDLE_BYTES},
 };
@@ -27,10 +28,6 @@ use crate::{
 /// that for longer than an inbox takes to overflow.
 const MESSAGE_MARGIN: u64 = 64 << 20;
 
-/// A client that has closed its side by the end of so long a pop has given up on it. If the pop is
-/// quicker, the client may be one that closes its side at once and still reads, as `nc` does.
-const GIVEN_UP: Duration = Duration::from_secs(1);
-
 impl Handler<'_> {
     /// Writes the replies to the commands of the pipeline that are done.
     pub(super) async fn write_replies(&mut self, work: &mut WorkQuota) -> Result<(), End> {
@@ -45,7 +42,8 @@ impl Handler<'_> {
                 Box::pin(self.run_plain_solo(command)).await?;
                 continue;
             }
-            let Some((reply, weight)) = self.pipeline.next_reply() else { break };
+            let Some((reply, weight, revision)) = self.pipeline.next_reply() else { break };
+            self.client.last_write = revision;
             self.take_permit(work, &reply);
             // Long work must not keep its thread while the client reads.
             if work.is_long() && !work.must_wait() {
@@ -97,7 +95,7 @@ impl Handler<'_> {
     }
 
     /// Encodes a reply into the output and counts it. Neither waits nor sends.
-    pub(super) fn reply(&mut self, reply: Reply) {
+    pub(super) fn reply(&mut self, mut reply: Reply) {
         let is_error = reply.is_error();
         match &reply {
             Reply::Error(text) => self.node.metrics.redis.error(text.as_bytes()),
@@ -112,14 +110,13 @@ impl Handler<'_> {
                 pop = self.pop_of(&reply);
             }
             self.timer.replied(&self.client, is_error);
-            self.has_given_up |=
-                self.client.pops && self.timer.took() >= GIVEN_UP && self.wire.has_gone();
             if !takes_reply {
                 return;
             }
         }
-        if pop.is_some() && self.has_given_up {
-            self.wire.lose(ErrorKind::TimedOut);
+        if let Some(pop) = pop.take_if(|_| self.wire.has_left(false)) {
+            self.wire.undo(pop);
+            reply = has_left_error().into();
         }
         if self.wire.is_lost() {
             return pop.into_iter().for_each(|pop| self.wire.keep_until_sent(pop));
@@ -142,7 +139,7 @@ impl Handler<'_> {
             }
             None => self.present_pop.as_deref(),
         };
-        UnsentPop::new(&self.client, words?, reply)
+        UnsentPop::new(&self.client, words?, reply, self.deletions.clone())
     }
 
     /// Lets the replies of finished commands go on, so that their pops go back. The connection

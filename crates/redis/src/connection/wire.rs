@@ -18,8 +18,7 @@
 //!   ([`Wire::is_over`]).
 //! * Large requests count from their announcement on, and so does a large buffer for many small
 //!   ones. A client that neither sends nor gets anything has no buffers of more than a few KiB.
-//! * Once a reply cannot be written, the client is *lost*. No later reply is written, and no
-//!   command begins that has arrived more than `FRESH` ago.
+//! * Once a reply cannot be written, the client is *lost*, and no later reply is written.
 
 use std::{
     collections::VecDeque,
@@ -36,12 +35,16 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::TcpStream,
-    time::{Instant, sleep, timeout},
+    io::{AsyncReadExt, AsyncWrite},
+    time::{sleep, timeout},
 };
 
-use super::{ends::End, spares::Spares, unsent_pops::UnsentPops};
+use super::{
+    departure::{Departure, is_closed_by_peer},
+    ends::End,
+    spares::Spares,
+    unsent_pops::UnsentPops,
+};
 use crate::{
     admission::{
         ClientWait, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
@@ -58,11 +61,6 @@ use crate::{
 
 /// How long a request may make no progress.
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// For how long after their arrival the commands of a lost client may begin. Later, they could
-/// overwrite what the client has written since on another connection.
-const FRESH: Duration = Duration::from_secs(1);
-/// How long a client's host may take to answer a reply with a reset: more than a round trip.
-const RESET_TIME: Duration = Duration::from_secs(1);
 /// The most bytes that are read ahead from a client that waits for elements.
 const MAX_READ_AHEAD: usize = 256 * 1024;
 /// The largest input buffer that an idle or blocked client keeps.
@@ -128,8 +126,7 @@ pub(crate) struct Wire<'a> {
     /// Whether neither side reads: the client leaves its replies, and the node has no room to read
     /// ahead. The client may wait until the node reads.
     is_stuck: bool,
-    /// When the first bytes arrived since the socket was last empty; `None` while it is.
-    first_arrival: Option<Instant>,
+    departure: Departure,
     /// Why the client is lost, if it is.
     lost: Option<io::ErrorKind>,
     /// Boxed, to keep an idle connection small.
@@ -166,7 +163,7 @@ impl<'a> Wire<'a> {
             unfinished: None,
             read_buffer_memory: None,
             is_stuck: false,
-            first_arrival: None,
+            departure: Departure::default(),
             lost: None,
             unsent_pops: None,
         }
@@ -177,6 +174,15 @@ impl<'a> Wire<'a> {
     ///
     /// Nothing is lost if the result is dropped before it is ready.
     pub(crate) async fn read(&mut self, expected: usize) -> io::Result<bool> {
+        self.read_more(expected, true).await
+    }
+
+    /// As [`Self::read`], while a command is blocked. Whole commands may wait behind it.
+    pub(crate) async fn read_behind(&mut self) -> io::Result<bool> {
+        self.read_more(0, self.input.is_empty()).await
+    }
+
+    async fn read_more(&mut self, expected: usize, is_answered: bool) -> io::Result<bool> {
         while let Some(next) = self.ahead.pop_front() {
             self.ahead_bytes -= next.len();
             if self.input.is_empty() {
@@ -191,6 +197,10 @@ impl<'a> Wire<'a> {
         if self.has_ended {
             return Ok(false);
         }
+        // The commands of a lost client only grow older, or it could send for ever.
+        if is_answered && !self.is_lost() {
+            self.departure.has_answered(socket(self.stream));
+        }
         let rest = expected.saturating_sub(self.input.len());
         let read = poll_fn(|cx| {
             let had_many = self.output.len() >= BACKLOG_BYTES;
@@ -201,8 +211,9 @@ impl<'a> Wire<'a> {
             self.prepare(rest);
             let read = pin!(self.stream.read_buf(&mut self.input)).poll(cx);
             if read.is_pending() {
-                // The rest of a command, or a command behind a blocked one, is as old as those.
-                self.first_arrival.take_if(|_| self.input.is_empty() && expected == 0);
+                if is_answered {
+                    self.departure.caught_up();
+                }
                 self.lost.map_or(Ok(()), Err)?;
                 self.shrink(rest);
             }
@@ -427,8 +438,7 @@ impl<'a> Wire<'a> {
     /// Sends the replies until fewer than `most` bytes are pending, or the client waits until the
     /// node reads. What TLS has buffered counts as sent, unless `most` is 0.
     ///
-    /// Fails if no further command may begin. That is not yet so for a lost client whose commands
-    /// are fresh.
+    /// The commands of a lost client go on, so this fails only once that client has left.
     pub(crate) async fn send_all_but(&mut self, most: usize) -> Result<(), End> {
         let sent = if self.output.is_empty() {
             // Nothing else would tell that the client has gone.
@@ -443,13 +453,13 @@ impl<'a> Wire<'a> {
             Err(End::Lost(error)) => self.lose(error.kind()),
             sent => sent?,
         }
-        self.check_fresh()
+        self.lost.filter(|_| self.has_left(false)).map_or(Ok(()), |why| Err(End::Lost(why.into())))
     }
 
-    /// Fails if the client is lost, and its commands have arrived more than `FRESH` ago.
-    pub(crate) fn check_fresh(&self) -> Result<(), End> {
-        let is_fresh = || self.first_arrival.is_some_and(|at| at.elapsed() < FRESH);
-        self.lost.filter(|_| !is_fresh()).map_or(Ok(()), |why| Err(End::Lost(why.into())))
+    /// Whether the client has left: see `departure`.
+    pub(crate) fn has_left(&mut self, has_blocked: bool) -> bool {
+        let is_known = self.has_ended || self.is_lost();
+        self.departure.has_left(has_blocked, || is_known || is_closed_by_peer(socket(self.stream)))
     }
 
     /// Gives up on the client: forgets its replies. Its pops go back when this is dropped.
@@ -486,7 +496,6 @@ impl<'a> Wire<'a> {
             drop(poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await);
         }
         self.connection.log_closing("its pop was not committed within a minute");
-        self.settle_doubt().await;
         drop(SockRef::from(socket(self.stream)).shutdown(Shutdown::Both));
         self.lose(io::ErrorKind::TimedOut);
     }
@@ -496,19 +505,9 @@ impl<'a> Wire<'a> {
         self.unsent_pops.get_or_insert_default().push(pop, self.output.unsent_bytes());
     }
 
-    /// Ends the connection if pops are in doubt, and lets them go back if the client resets it.
-    pub(crate) async fn settle_doubt(&mut self) {
-        let Some(pops) = self.unsent_pops.take_if(|pops| pops.has_doubted()) else { return };
-        let closed = async {
-            // A socket loses its peer by a reset, or once the client has acknowledged its end.
-            socket(self.stream).peer_addr()?;
-            self.stream.shutdown().await?;
-            while socket(self.stream).peer_addr().is_ok() {
-                sleep(RESET_TIME / 100).await;
-            }
-            self.stream_error()
-        };
-        pops.end_doubt(matches!(timeout(RESET_TIME, closed).await, Ok(Err(_))));
+    /// Keeps a pop of a client that has left. It goes back with the others, when this is dropped.
+    pub(crate) fn undo(&mut self, pop: UnsentPop) {
+        self.unsent_pops.get_or_insert_default().push_undone(pop);
     }
 
     /// The slow path of `send_all_but`: the socket is full. Sends and reads ahead in turn.
@@ -587,11 +586,6 @@ impl<'a> Wire<'a> {
         Presence::of(socket(self.stream))
     }
 
-    /// Whether the client has closed its side. What it sent before may still be unread.
-    pub(crate) fn has_gone(&self) -> bool {
-        self.is_lost() || is_closed_by_peer(socket(self.stream))
-    }
-
     /// Whether the pending replies have reached their limit, so that commands must be refused.
     pub(crate) fn is_over(&self) -> bool {
         self.output.len() >= self.limit() - self.borrowed_bytes().min(self.ahead_bytes)
@@ -648,9 +642,6 @@ impl<'a> Wire<'a> {
         if self.output.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        if self.unsent_pops.is_some() && self.has_gone() {
-            self.unsent_pops.iter_mut().for_each(|pops| pops.begin_doubt());
-        }
         while let Some(next) = self.output.next() {
             let written = Pin::new(&mut *self.stream).poll_write(cx, next);
             self.connection.record_write(&written);
@@ -665,7 +656,7 @@ impl<'a> Wire<'a> {
         }
         ready!(self.connection.poll_flush(self.stream, cx))?;
         self.output.flushed();
-        self.unsent_pops.take_if(|pops| !pops.has_doubted());
+        self.unsent_pops.take_if(|pops| pops.bytes() == 0);
         (self.unread, self.received, self.has_messages) = (None, 0, false);
         self.keep_loan_for_ahead();
         Poll::Ready(Ok(()))
@@ -696,7 +687,7 @@ impl<'a> Wire<'a> {
     /// Records that `read` bytes have arrived; 0 is the end of the stream.
     fn has_read(&mut self, read: usize) {
         self.arrivals += 1;
-        self.first_arrival.get_or_insert_with(Instant::now);
+        self.departure.has_read(read, || self.node.stalls.earliest_arrival());
         self.received = self.received.saturating_add(read);
         self.has_ended |= read == 0;
         self.connection.record_transfer(read);
@@ -712,18 +703,4 @@ impl<'a> Wire<'a> {
     fn stream_error(&self) -> io::Result<()> {
         socket(self.stream).take_error()?.map_or(Ok(()), Err)
     }
-}
-
-/// Asks the kernel. What the runtime knows of a socket is old if the process has just been stalled.
-#[cfg(target_os = "linux")]
-fn is_closed_by_peer(socket: &TcpStream) -> bool {
-    use rustix::event::{PollFd, PollFlags, Timespec, poll};
-    poll(&mut [PollFd::new(socket, PollFlags::RDHUP)], Some(&Timespec::default())) == Ok(1)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn is_closed_by_peer(socket: &TcpStream) -> bool {
-    use tokio::io::{Interest, Ready};
-    let ready = socket.ready(Interest::READABLE).now_or_never();
-    ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
 }

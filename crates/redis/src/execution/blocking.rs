@@ -17,11 +17,12 @@
 //! - Clients of one node get the elements of a key in the order in which they came. Clients of
 //!   other nodes may be faster, and pops in flight may change places when the leader changes.
 //! - A client takes only what the older ones leave: `BLMPOP ... COUNT 3` leaves nothing of three.
-//! - What was taken reaches its client, or goes back ([`taken`]), whatever ends the connection.
+//! - What was taken reaches its client, or goes back ([`put_back`]), whatever ends the connection.
 
 mod elsewhere;
 mod guards;
 mod many_keys;
 pub(crate) mod poll;
-mod taken;
+mod put_back;
+pub(crate) mod taken;
 pub(crate) mod unsent;

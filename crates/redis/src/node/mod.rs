@@ -2,6 +2,7 @@
 //!
 //! - `clients` lists the clients, `pause` pauses them, and `wait_queues` orders the blocked ones.
 //! - `pacing` keeps a busy client from delaying others.
+//! - `stalls` tells how long commands have waited unseen, and `stopping` ends a graceful stop.
 //! - `messages`: Pub/Sub, keyspace notifications and client-side caching.
 //! - `script_cache` has the scripts, and `catalog` says who sees which `library` of functions.
 //! - `command_stats` counts commands, and `costs` predicts the expensive ones.
@@ -18,6 +19,8 @@ pub(super) mod other_shards;
 pub(super) mod pacing;
 pub(super) mod pause;
 pub(super) mod script_cache;
+pub(super) mod stalls;
+pub(super) mod stopping;
 pub(super) mod topology;
 pub(super) mod wait_queues;
 
@@ -39,6 +42,8 @@ use self::{
     messages::{channels::Channels, notifications::Notifications, tracking::Tracking},
     pause::Pauses,
     script_cache::Scripts,
+    stalls::Stalls,
+    stopping::PendingPops,
     topology::Topology,
     wait_queues::WaitQueues,
 };
@@ -71,6 +76,8 @@ pub(crate) struct Node {
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) wait_queues: Arc<WaitQueues>,
     pub(crate) pauses: Pauses,
+    pub(crate) stalls: Stalls,
+    pub(crate) pending_pops: PendingPops,
     /// How fresh reads are, except after READONLY.
     pub(crate) consistency: Consistency,
     /// The most connections.

@@ -82,6 +82,9 @@ pub(crate) struct Client {
     pub(crate) work_of_reply: Option<Box<WorkQuota>>,
     /// The revision of its last write.
     written: u64,
+    /// The revision after the command that gets the next reply, if that command has written. Unlike
+    /// `written`, it is of that command's shard.
+    pub(crate) last_write: u64,
     /// Whether it has written anything since [`Self::run_steps`] began.
     has_written: bool,
     /// In a proxy session: the keys that were written, if the client's node wants them.
@@ -165,6 +168,7 @@ impl Client {
             read_index: ReadIndex::Own,
             work_of_reply: None,
             written: 0,
+            last_write: 0,
             has_written: false,
             written_keys: None,
             script_calls: None,
@@ -336,6 +340,7 @@ impl Client {
     pub(crate) fn wrote(&mut self, revision: u64) {
         self.written = self.written.max(revision);
         self.has_written |= revision > 0;
+        self.last_write = revision;
     }
 
     /// Runs a command that may write several times. Once a write is applied, no error may say that
@@ -476,6 +481,7 @@ impl Client {
             read_index: _,
             work_of_reply: _,
             written: _,
+            last_write: _,
             has_written: _,
             written_keys: _,
             script_calls: _,

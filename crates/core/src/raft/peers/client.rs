@@ -79,16 +79,34 @@ impl<'a> MemberClient<'a> {
     /// # Errors
     /// `Unavailable` if the member does not lead any more, or does not answer in time.
     pub async fn read_index(&self, lease: bool, term: u64, deadline: Instant) -> Result<u64> {
-        let request = pb::ReadIndexRequest {
-            header: self.header(),
-            timeout_ms: millis_left(deadline),
-            lease,
-            term: Some(term),
-        };
+        self.ask_read_index(lease, term, None, deadline).await.map(|(index, _)| index)
+    }
+
+    /// As [`Self::read_index`], but the index covers all writes of a message that ever take effect
+    /// (`fences`). `None` if the leader runs release 0.7, which has no fences.
+    pub(crate) async fn fence(
+        &self,
+        message: pb::ForwardId,
+        term: u64,
+        deadline: Instant,
+    ) -> Result<Option<u64>> {
+        let (index, has_fenced) = self.ask_read_index(false, term, Some(message), deadline).await?;
+        Ok(has_fenced.then_some(index))
+    }
+
+    async fn ask_read_index(
+        &self,
+        lease: bool,
+        term: u64,
+        fence: Option<pb::ForwardId>,
+        deadline: Instant,
+    ) -> Result<(u64, bool)> {
+        let (header, timeout_ms) = (self.header(), millis_left(deadline));
+        let request = pb::ReadIndexRequest { header, timeout_ms, lease, term: Some(term), fence };
         let answer = self.confirm(request, deadline).await?;
         answer
             .read_log
-            .map(|id| id.index)
+            .map(|id| (id.index, answer.has_fenced))
             .ok_or_else(|| Error::Unavailable(format!("{} answered without a read index", self.to)))
     }
 
@@ -128,6 +146,7 @@ impl<'a> MemberClient<'a> {
     /// `answer_bytes` is about the most that they can have together.
     pub async fn forward(
         &self,
+        id: pb::ForwardId,
         commands: Vec<EncodedCommand>,
         answer_bytes: usize,
         deadline: WriteDeadline,
@@ -137,6 +156,7 @@ impl<'a> MemberClient<'a> {
         let is_traced = commands.iter().any(|command| !command.parents.is_empty());
         let traced = commands.iter().filter(|_| is_traced);
         let request = pb::ForwardRequest {
+            id: Some(id),
             header: self.header(),
             traceparents: traced.map(|command| command.parents.traceparent()).collect(),
             commands: commands.into_iter().map(|command| command.bytes).collect(),
@@ -155,6 +175,7 @@ impl<'a> MemberClient<'a> {
     /// Has the leader run transactions. Returns one result for each, as [`Self::forward`] does.
     pub async fn run(
         &self,
+        id: pb::ForwardId,
         transactions: Vec<NumberedTxn>,
         answer_bytes: usize,
         deadline: WriteDeadline,
@@ -166,6 +187,7 @@ impl<'a> MemberClient<'a> {
             pb::NumberedChange { start, number, term, commands, traceparent: parents.traceparent() }
         };
         let request = pb::RunRequest {
+            id: Some(id),
             header: self.header(),
             changes: transactions.into_iter().map(encode).collect(),
             timeout_ms: millis_left(deadline.due),

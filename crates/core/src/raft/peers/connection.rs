@@ -10,7 +10,7 @@
 //! - A call takes the stream only once the other node has accepted that. Until then it is a call
 //!   of its own. So no call is ever sent twice.
 //! - The end of the stream fails its calls like a broken connection: they may have arrived.
-//! - A write that its sender gives up is cancelled, as a call of its own would be.
+//! - A call that its sender gives up frees its slot on the stream. Its writes go on (`fences`).
 //! - A large message, or one whose response may be large, is a call of its own. It would delay the
 //!   other calls, and the stream would keep its buffer.
 //!

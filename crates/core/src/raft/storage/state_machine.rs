@@ -30,7 +30,7 @@ use openraft::{
     entry::RaftEntry,
     storage::{EntryResponder, RaftStateMachine},
 };
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now, time::Instant};
 
 use super::{
@@ -49,6 +49,7 @@ use crate::{
         peers::{GROUP, Peers},
         transactions::{
             committed_messages::CommittedMessages,
+            deletions::Deletions,
             kept_outcomes::{Forwarded, KeptOutcomes},
             key_locks::{KeyLocks, RetryableTxn},
             own_writes::OwnWrites,
@@ -84,6 +85,9 @@ pub struct SharedState {
     /// See [`Self::released`].
     released: watch::Sender<u64>,
     own_writes: Arc<OwnWrites>,
+    /// Held from the moment that an entry counts as applied until `own_writes` has its outcomes.
+    reporting: Mutex<()>,
+    deletions: Arc<Deletions>,
     kept_outcomes: KeptOutcomes,
     committed_messages: CommittedMessages,
     key_locks: Arc<KeyLocks>,
@@ -113,6 +117,8 @@ impl SharedState {
             applied,
             released,
             own_writes,
+            reporting: Mutex::default(),
+            deletions: Arc::default(),
             kept_outcomes: KeptOutcomes::default(),
             committed_messages: CommittedMessages::default(),
             key_locks,
@@ -161,6 +167,11 @@ impl SharedState {
         &self.own_writes
     }
 
+    /// The deletions of keys from which this node's clients are popping.
+    pub(crate) fn deletions(&self) -> &Arc<Deletions> {
+        &self.deletions
+    }
+
     /// The outcomes of writes that other shards have forwarded, kept in case a reply is lost.
     pub fn kept_outcomes(&self) -> &KeptOutcomes {
         &self.kept_outcomes
@@ -205,6 +216,12 @@ impl SharedState {
         let mut applied = self.applied.subscribe();
         // The sender lives as long as self: waiting cannot fail.
         let _ = applied.wait_for(|count| *count > index).await;
+    }
+
+    /// Waits until this node's writes in the entries up to `index` have their outcomes.
+    pub(crate) async fn wait_reported(&self, index: u64) {
+        self.wait_applied(index).await;
+        drop(self.reporting.lock());
     }
 
     /// Waits until the state has this revision.
@@ -396,6 +413,7 @@ impl StateMachine {
         // Apply consumes the commands, so first note what the notifications below need of them.
         let own_writes = self.shared.own_writes.among(commands);
         let forwarded = Forwarded::among(commands);
+        let deletions = self.shared.deletions.among(commands);
         let to_keep = memory_to_keep(commands);
         let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
@@ -425,6 +443,8 @@ impl StateMachine {
             let age = if leads { Duration::ZERO } else { self.age_of(clock) };
             self.shared.committed_messages.add(revision, &messages, leads.then_some(term), age);
         }
+        self.shared.deletions.applied(deletions, &outcomes);
+        let reporting = self.shared.reporting.lock();
         self.shared.publish(&log_id);
         // After `publish`: a read that waits for the clock or for the stamped term must then find
         // the entry's index as applied.
@@ -436,6 +456,7 @@ impl StateMachine {
         // published index to cover every acknowledged write.
         let begins_term = self.shared.own_writes.term_from(0) < term;
         self.shared.own_writes.applied(term, own_writes, &outcomes);
+        drop(reporting);
         if begins_term {
             self.shared.committed_messages.begin_term();
         }

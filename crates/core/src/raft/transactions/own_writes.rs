@@ -23,7 +23,7 @@ use std::sync::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{kept_outcomes::is_forwarded_part, leader_runs::TxnResult};
 use crate::{
@@ -92,6 +92,14 @@ impl OwnWrite {
         let outcome_in_log = self.outcome_in_log.as_mut()?.await.ok();
         self.outcome_in_log = None;
         outcome_in_log
+    }
+
+    /// The same without waiting, once this node has applied the write's fence (`fences`).
+    pub fn outcome_after_fence(&mut self) -> Option<WriteOutcome> {
+        match self.outcome_in_log.take()?.try_recv() {
+            Err(TryRecvError::Empty) => Some(WriteOutcome::Never),
+            reported => reported.ok(),
+        }
     }
 }
 
@@ -276,8 +284,10 @@ mod tests {
     #[test]
     fn a_snapshot_hides_what_became_of_a_write() {
         let writes = OwnWrites::new();
-        let mut hidden = writes.begin(2);
+        let (mut hidden, mut fenced) = (writes.begin(2), writes.begin(2));
+        assert_eq!(writes.begin(2).outcome_after_fence(), Some(WriteOutcome::Never));
         writes.replaced(5);
+        assert_eq!(fenced.outcome_after_fence(), None);
         assert_eq!(hidden.outcome_in_log().now_or_never(), Some(None));
         assert_eq!(hidden.outcome_in_log().now_or_never(), Some(None), "it may be asked again");
         let mut next = writes.begin(5);

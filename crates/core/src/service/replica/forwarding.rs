@@ -8,14 +8,18 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use crate::{
     admission::event_loop::gather_writes,
     context::WriteDeadline,
     error::{Error, NodeRef, Result},
-    raft::{DispatchState, EncodedCommand, MAX_FORWARDED, Node, NumberedTxn, TxnResult, Window},
+    planted::{self, Bug},
+    raft::{
+        DispatchState, EncodedCommand, ForwardId, MAX_FORWARDED, Node, NumberedTxn, TxnResult,
+        Window, error_texts::is_outcome_in_log,
+    },
     state::{Applied, MAX_BATCH_BYTES},
     threshold,
 };
@@ -40,6 +44,14 @@ const LEADER_POLL: Duration = Duration::from_millis(50);
 /// over still replies, and the log may lack those replies.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long one attempt to fence a message may take.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed attempt.
+const FENCE_PAUSE: Duration = Duration::from_millis(20);
+/// Why a part has no answer, if this node has applied the fence of its message. This text does not
+/// travel between members.
+pub(super) const FENCED: &str = "the connection to the leader broke after the write was sent";
+
 /// On a slow network, an ordered queue delays its message while new parts arrive within this time.
 const LINGER: Duration = Duration::from_millis(1);
 /// The most such delays of one message.
@@ -58,6 +70,7 @@ pub(crate) trait Forward: Clone + Send + Sync + 'static {
     fn send(
         node: &Node,
         leader: &NodeRef,
+        id: ForwardId,
         parts: Vec<Self>,
         answer_bytes: usize,
         deadline: WriteDeadline,
@@ -74,11 +87,12 @@ impl Forward for EncodedCommand {
     async fn send(
         node: &Node,
         leader: &NodeRef,
+        id: ForwardId,
         commands: Vec<Self>,
         answer_bytes: usize,
         deadline: WriteDeadline,
     ) -> Vec<Result<Applied>> {
-        node.client(leader).forward(commands, answer_bytes, deadline).await
+        node.client(leader).forward(id, commands, answer_bytes, deadline).await
     }
 }
 
@@ -93,11 +107,12 @@ impl Forward for NumberedTxn {
     async fn send(
         node: &Node,
         leader: &NodeRef,
+        id: ForwardId,
         transactions: Vec<Self>,
         answer_bytes: usize,
         deadline: WriteDeadline,
     ) -> Vec<Result<TxnResult>> {
-        node.client(leader).run(transactions, answer_bytes, deadline).await
+        node.client(leader).run(id, transactions, answer_bytes, deadline).await
     }
 }
 
@@ -212,6 +227,7 @@ async fn linger<T>(queue: &mpsc::Receiver<T>) {
 ///
 /// The message waits as long as that node leads, however slow it or its link is. After an election
 /// it frees its `slot` among those in flight, so that a silent node delays no message to the next.
+/// A message whose reply is lost is fenced (`raft::transactions::fences`).
 async fn send<T: Forward>(
     node: &Node,
     batch: &[Forwarded<T>],
@@ -229,21 +245,42 @@ async fn send<T: Forward>(
     let Some(deadline) = batch.iter().map(|f| f.deadline).reduce(latest) else { return Vec::new() };
     let parts = batch.iter().map(|f| f.part.clone()).collect();
     let answer_bytes = batch.iter().map(|f| f.answer_bytes).sum();
+    let is_leading = || node.leader().is_none_or(|known| known.id == leader.id);
     let replaced = async {
-        while node.leader().is_none_or(|known| known.id == leader.id) {
+        while is_leading() {
             sleep(LEADER_POLL).await;
         }
         drop(slot);
         sleep(FORMER_LEADER_TIMEOUT).await;
     };
-    tokio::select! {
+    let unknown =
+        |why: &str| batch.iter().map(|_| Err(Error::OutcomeUnknown(why.into()))).collect();
+    let id = node.peers().fences().next_id();
+    let results = tokio::select! {
         biased;
-        results = T::send(node, &leader, parts, answer_bytes, deadline) => results,
-        () = replaced => {
-            let why = format!("{leader} leads no more, and has not replied");
-            batch.iter().map(|_| Err(Error::OutcomeUnknown(why.clone()))).collect()
+        results = T::send(node, &leader, id, parts, answer_bytes, deadline) => results,
+        () = replaced => return unknown(&format!("{leader} leads no more, and has not replied")),
+    };
+    let is_lost = |result: &Result<_>| matches!(result, Err(Error::OutcomeUnknown(why)) if !is_outcome_in_log(why));
+    if !results.iter().all(is_lost) || planted::has(Bug::UnfencedWrites) {
+        return results;
+    }
+    // Meanwhile, the callers get the outcomes that the log shows.
+    while is_leading() && batch.iter().any(|part| !part.reply.is_closed()) {
+        match node
+            .client(&leader)
+            .fence(id, node.saved_term(), Instant::now() + FENCE_TIMEOUT)
+            .await
+        {
+            Ok(Some(index)) => {
+                node.state().wait_reported(index).await;
+                return unknown(FENCED);
+            }
+            Ok(None) => break,
+            Err(_) => sleep(FENCE_PAUSE).await,
         }
     }
+    results
 }
 
 /// Takes queued parts for one message, within the limits on its size and on the answers. Also

@@ -3,9 +3,9 @@
 //! - **Writes** are checked against the cluster's limits, and go to the leader over at most one
 //!   hop. A deposed leader rejects a write before proposing it, so the node can look for the new
 //!   leader and retry until the deadline. Each attempt has a number that is valid in one term. If
-//!   an answer is lost, this node finds the outcome by that number in its own log. A write with an
-//!   unknown outcome is never retried. [`WriteDeadline`] says when an attempt may begin, and how
-//!   long its outcome is awaited.
+//!   an answer is lost, this node fences the attempt, and finds the outcome by that number in its
+//!   own log. A write with an unknown outcome is never retried. [`WriteDeadline`] says when an
+//!   attempt may begin, and how long its outcome is awaited.
 //! - **Transactions** for the leader's batch travel the same way (`run_on_leader`). The leader
 //!   proposes each batch with `commit_batch`.
 //! - **Linearizable reads** get a read index from the leader, which a quorum or the leader's lease
@@ -34,15 +34,15 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::forwarding::Forwarder;
+use super::forwarding::{FENCED, Forwarder};
 use crate::{
     admission::{ITEM_BYTES, offload},
     context::{POP_TIMEOUT, WriteDeadline},
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
-        EncodedCommand, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
-        error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
+        Deletions, EncodedCommand, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult,
+        WriteOutcome, error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
     },
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
@@ -65,7 +65,8 @@ const MAX_COMPARED: usize = 20_000_000;
 /// The most bytes of the answer to a transaction that the leader runs, and logs. With more, the
 /// client's node runs it.
 pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
-/// After a lost answer, how long to wait for the write in the log while its leader still leads.
+/// After a lost answer without a fence, how long to wait for the write in the log while its leader
+/// still leads.
 pub(crate) const LOST_ANSWER: Duration = Duration::from_millis(500);
 
 /// The cache that a member of a cluster serves.
@@ -204,9 +205,7 @@ impl ReplicatedCache {
                     let in_log = timeout_at(deadline.end, write.outcome_in_log()).boxed().await;
                     in_log.ok().flatten().ok_or(Error::OutcomeUnknown(why))?
                 }
-                Err(lost @ Error::OutcomeUnknown(_)) => {
-                    self.outcome_in_log(write, deadline).boxed().await.ok_or(lost)?
-                }
+                Err(Error::OutcomeUnknown(why)) => self.recover(why, write, deadline).boxed().await?,
                 answer => return answer,
             },
             Some(outcome_in_log) = write.outcome_in_log() => outcome_in_log,
@@ -259,9 +258,7 @@ impl ReplicatedCache {
         let outcome_in_log = tokio::select! {
             biased;
             answer = self.run_once(transaction, deadline) => match answer {
-                Err(lost @ Error::OutcomeUnknown(_)) => {
-                    self.outcome_in_log(write, deadline).await.ok_or(lost)?
-                }
+                Err(Error::OutcomeUnknown(why)) => self.recover(why, write, deadline).await?,
                 answer => return answer,
             },
             Some(outcome_in_log) = write.outcome_in_log() => outcome_in_log,
@@ -273,8 +270,22 @@ impl ReplicatedCache {
         }
     }
 
-    /// Waits until the log shows what became of a write whose answer is lost. `None` if it does
-    /// not.
+    /// What became of a write whose answer is lost for the reason `why`.
+    async fn recover(
+        &self,
+        why: String,
+        write: &mut OwnWrite,
+        deadline: WriteDeadline,
+    ) -> Result<WriteOutcome> {
+        let outcome = match why == FENCED {
+            true => write.outcome_after_fence(),
+            false => self.outcome_in_log(write, deadline).await,
+        };
+        outcome.ok_or(Error::OutcomeUnknown(why))
+    }
+
+    /// Waits until the log shows what became of a write without a fence: its leader has changed, or
+    /// runs release 0.7. `None` if the log does not show it.
     async fn outcome_in_log(
         &self,
         write: &mut OwnWrite,
@@ -761,6 +772,10 @@ impl ReplicaInfo for ReplicatedCache {
 
     fn tail(&self) -> Option<&Arc<Tail>> {
         Some(self.node.tail())
+    }
+
+    fn deletions(&self) -> Option<&Arc<Deletions>> {
+        Some(self.node.state().deletions())
     }
 
     fn has_slow_network(&self) -> bool {

@@ -108,7 +108,11 @@ impl Routed {
             command.validate_write(ValueLimit::MOST)?;
             let request = Request::Write(encode_command(command));
             let answer = router.forward(shard, &request, Repeat::Never, ctx.remaining(begun));
-            answer.await?.map(|answer| decode_applied(answer).map_err(unreadable)).transpose()
+            let applied = answer.await?.map(decode_applied).transpose().map_err(unreadable)?;
+            if let Some(deletions) = router.replica().deletions() {
+                deletions.applied(deletions.among(std::slice::from_ref(command)), applied.as_slice());
+            }
+            Ok(applied)
         })
     }
 

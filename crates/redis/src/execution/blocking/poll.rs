@@ -6,23 +6,23 @@
 use std::{sync::Arc, task::Poll};
 
 use bytes::Bytes;
-use futures::FutureExt;
 use tokio::time::Instant;
 
 use super::{
     guards::{Guards, MAX_GUARDED_KEYS},
     many_keys::{SoloPop, count_of, pop_stops_at},
-    taken::{Taken, Taking, Writer},
+    taken::{Taken, Writer},
 };
 use crate::{
     admission::{Collection, ITEM_BYTES, WorkQuota, is_large},
     error::{Error, Rejection, Result},
     execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
+    finishing::Finishing,
     node::{costs::CostClass, wait_queues::Ticket},
     planning::wait::{After, Aim, StreamRead, Wait},
     protocol::reply::Reply,
     service::{
-        Consistency, Ctx,
+        Consistency, Ctx, DeletionWatch,
         queries::{GetValues, Values},
     },
     session::{caller::ReadModifyWrite, client::Client},
@@ -83,14 +83,23 @@ fn values_of(found: Values) -> Vec<(Option<Versioned>, Option<Collection>)> {
 
 impl Client {
     /// Writes for this client, with the default timeout so that a pop can outlast an election.
-    pub(super) fn writer(&self) -> Writer {
+    pub(super) fn writer(&self, deletions: Option<Arc<DeletionWatch>>) -> Writer {
         Writer {
             node: Arc::clone(&self.node),
             keyspace: self.keyspace().clone(),
             database: self.database,
             client: self.peer.id,
             ctx: Ctx { timeout: Ctx::DEFAULT_TIMEOUT, ..self.ctx() },
+            deletions,
+            _pending: self.node.pending_pops.add(),
         }
+    }
+
+    /// A writer for a pop from one of these keys.
+    fn writer_for(&self, keys: &[Bytes]) -> Writer {
+        let deletions = self.node.frontend.deletion_watch();
+        deletions.iter().for_each(|watch| keys.iter().for_each(|key| watch.add(key)));
+        self.writer(deletions.map(Arc::new))
     }
 
     /// Resolves `$` in XREAD to the last ID of each stream.
@@ -239,10 +248,11 @@ impl Client {
         ticket: Option<&Ticket>,
         NextPop { guards, in_order, wakes_next, is_early }: NextPop,
     ) -> Result<Pop> {
-        let mut writer = self.writer();
+        let mut writer = self.writer_for(std::slice::from_ref(key));
         writer.ctx.in_order = in_order;
         let taking = writer.take(key.clone(), wait.value_type, take.clone(), guards);
-        let mut taking = Taking(Some(taking.boxed()));
+        // If the connection ends, the write may be in flight. Dropping its result undoes it.
+        let mut taking = Finishing::new(taking);
         // One poll queues the write, so the pops of younger clients come after it.
         let begun = futures::poll!(&mut taking);
         let popping = ticket.map(|ticket| ticket.pops(key));
@@ -280,8 +290,8 @@ impl Client {
     /// Pops in a transaction, which reads all keys again.
     async fn pop_solo(&mut self, wait: &Wait, take: &Take, ticket: Option<&Ticket>) -> Result<Pop> {
         let pop = Arc::new(SoloPop::new(wait, take, ticket));
-        let taking = pop.pop(self.detached(), wait.command.clone(), self.writer()).boxed();
-        let Some(taken) = Taking(Some(taking)).await? else { return Ok(Pop::Nothing) };
+        let taking = pop.pop(self.detached(), wait.command.clone(), self.writer_for(&wait.keys));
+        let Some(taken) = Finishing::new(taking).await? else { return Ok(Pop::Nothing) };
         self.wrote(taken.revision);
         Ok(Pop::Taken(Box::new(taken)))
     }

@@ -3,14 +3,19 @@
 //! Such a pop may take any route, and another node may have encoded its reply. So the elements are
 //! read from the reply, and only if they must go back.
 
-use bytes::{Buf, Bytes};
-use tokio::runtime::Handle;
+use std::sync::Arc;
 
-use super::taken::{Taken, Writer};
+use bytes::{Buf, Bytes};
+
+use super::{
+    put_back::{PutBack, put_back},
+    taken::Writer,
+};
 use crate::{
     commands::table,
     planning::{command::Run, plan::Plan, wait::Aim},
     protocol::{arguments::number, reply::Reply, request::copied},
+    service::DeletionWatch,
     session::client::Client,
     state::{CollectionResult, Operation, Score, TxnOperation, ValueType},
     values::scores,
@@ -21,13 +26,19 @@ pub(crate) struct UnsentPop {
     writer: Writer,
     command: Vec<Bytes>,
     reply: Reply,
+    revision: u64,
     /// About its memory.
     pub(crate) bytes: usize,
 }
 
 impl UnsentPop {
-    /// `None` if the reply has no elements.
-    pub(crate) fn new(client: &Client, command: &[Bytes], reply: &Reply) -> Option<Self> {
+    /// The client's [last write](Client::last_write). `None` if the reply has no elements.
+    pub(crate) fn new(
+        client: &Client,
+        command: &[Bytes],
+        reply: &Reply,
+        deletions: Option<Arc<DeletionWatch>>,
+    ) -> Option<Self> {
         let has_elements = match reply {
             Reply::Null | Reply::NullArray => false,
             Reply::Array(items) => !items.is_empty(),
@@ -38,28 +49,25 @@ impl UnsentPop {
         };
         let words: usize = command.iter().map(|word| size_of::<Bytes>() + word.len()).sum();
         has_elements.then(|| Self {
-            writer: client.writer(),
+            writer: client.writer(deletions),
             // The arguments share the read buffer.
             command: copied(command),
             reply: reply.clone(),
+            revision: client.last_write,
             bytes: size_of::<Self>() + words + reply.value_bytes(),
         })
     }
 
-    /// Puts back the elements of these pops. The last one goes first, so that a list regains its
-    /// order.
+    /// Puts back the elements of these pops, which are in the order in which they ran.
     pub(crate) fn put_back(pops: Vec<Self>) {
-        let Some(runtime) = Handle::try_current().ok().filter(|_| !pops.is_empty()) else { return };
-        runtime.spawn(async move {
-            for taken in pops.into_iter().rev().filter_map(taken) {
-                taken.put_back().await;
-            }
-        });
+        if !pops.is_empty() {
+            put_back(pops.into_iter().filter_map(taken));
+        }
     }
 }
 
 /// What a pop has taken.
-fn taken(UnsentPop { writer, command, reply, .. }: UnsentPop) -> Option<Taken> {
+fn taken(UnsentPop { writer, command, reply, revision, .. }: UnsentPop) -> Option<PutBack> {
     let mut texts = Vec::new();
     add_texts(reply, &mut texts);
     let mut texts = texts.into_iter();
@@ -86,7 +94,7 @@ fn taken(UnsentPop { writer, command, reply, .. }: UnsentPop) -> Option<Taken> {
     };
     let picked =
         CollectionResult { numbers: Vec::new(), elements: std::iter::from_fn(next).collect() };
-    Some(writer.taken(key, value_type, &take, 0, picked))
+    writer.taken(key, value_type, &take, revision, picked).put_back.take()
 }
 
 /// Adds the strings and scores of a reply, in their order.

@@ -43,8 +43,8 @@ pub(crate) struct BatchQueue {
 
 pub(crate) enum CommandOrReply {
     Command(RemoteCommand, Plan),
-    /// A reply that needs no command.
-    Reply(Reply),
+    /// A reply that needs no command, and the revision after its writes, or 0.
+    Reply(Reply, u64),
 }
 
 /// Commands for one leader.
@@ -89,7 +89,7 @@ impl BatchQueue {
     }
 
     pub(crate) fn push_reply(&mut self, reply: Reply) {
-        self.waiting.push_back(CommandOrReply::Reply(reply));
+        self.waiting.push_back(CommandOrReply::Reply(reply, 0));
     }
 
     pub(crate) fn next(&mut self) -> Option<CommandOrReply> {
@@ -102,7 +102,9 @@ impl BatchQueue {
     }
 
     /// Takes the next command if it is plain, or the next reply.
-    pub(crate) fn next_plain(&mut self) -> Option<Result<(RemoteCommand, Operations), Reply>> {
+    pub(crate) fn next_plain(
+        &mut self,
+    ) -> Option<Result<(RemoteCommand, Operations), (Reply, u64)>> {
         if matches!(self.waiting.front()?, CommandOrReply::Command(_, plan) if !plan.is_plain()) {
             return None;
         }
@@ -111,7 +113,7 @@ impl BatchQueue {
                 Some(Ok((command, operations)))
             }
             CommandOrReply::Command(..) => unreachable!("a plain plan has operations"),
-            CommandOrReply::Reply(reply) => Some(Err(reply)),
+            CommandOrReply::Reply(reply, revision) => Some(Err((reply, revision))),
         }
     }
 
@@ -123,8 +125,8 @@ impl BatchQueue {
             let command = match waiting {
                 CommandOrReply::Command(command, _) => command,
                 // Another shard may have replied already.
-                CommandOrReply::Reply(_) if map.is_some() => continue,
-                CommandOrReply::Reply(_) => break,
+                CommandOrReply::Reply(..) if map.is_some() => continue,
+                CommandOrReply::Reply(..) => break,
             };
             // Nothing may overtake a command with several slots.
             let Ok(slot) = map.map_or(Ok(None), |_| command.slot()) else { break };
@@ -143,15 +145,15 @@ impl BatchQueue {
     }
 
     /// Replaces a command with its reply.
-    pub(crate) fn answer(&mut self, place: usize, reply: Reply) {
-        self.waiting[place] = CommandOrReply::Reply(reply);
+    pub(crate) fn answer(&mut self, place: usize, reply: Reply, revision: u64) {
+        self.waiting[place] = CommandOrReply::Reply(reply, revision);
     }
 
-    /// Takes the next reply, unless a command comes before it.
-    pub(crate) fn next_reply(&mut self) -> Option<Reply> {
-        let is_reply = matches!(self.waiting.front()?, CommandOrReply::Reply(_));
+    /// Takes the next reply with its revision, unless a command comes before it.
+    pub(crate) fn next_reply(&mut self) -> Option<(Reply, u64)> {
+        let is_reply = matches!(self.waiting.front()?, CommandOrReply::Reply(..));
         match is_reply.then(|| self.next())?? {
-            CommandOrReply::Reply(reply) => Some(reply),
+            CommandOrReply::Reply(reply, revision) => Some((reply, revision)),
             CommandOrReply::Command(..) => None,
         }
     }

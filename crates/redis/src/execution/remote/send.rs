@@ -98,13 +98,14 @@ impl RemoteCommand {
 
 impl Client {
     /// Sends each piece to the batch of its partition's leader, all at the same time. Returns for
-    /// each piece the replies of the commands that have run; the batch may stop before the last
-    /// one. None runs unless the `libraries` are [current](RemoteCommands::libraries).
+    /// each piece the replies of the commands that have run, and their revision; the batch may stop
+    /// before the last command. None runs unless the `libraries` are
+    /// [current](RemoteCommands::libraries).
     pub(crate) async fn run_batched(
         &mut self,
         pieces: Vec<PartitionCommands>,
         libraries: &[LibraryVersion],
-    ) -> Vec<Result<RemoteReplies>> {
+    ) -> Vec<Result<(RemoteReplies, u64)>> {
         // These commands may read any field of a watched hash, so WATCH must compare whole keys.
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (begun, this) = (Instant::now(), &*self);
@@ -134,7 +135,7 @@ impl Client {
             if !replies.logged.channels.is_empty() {
                 commits.push((std::mem::take(&mut replies.logged), result.revision));
             }
-            replies
+            (replies, result.revision)
         };
         let replies = sent.into_iter().map(|one| one.map(&mut note)).collect();
         for (logged, revision) in commits {
@@ -158,7 +159,7 @@ impl Client {
         let partition = command.reach().partitions().first().unwrap_or(0);
         let pieces = vec![PartitionCommands { partition, commands: vec![command] }];
         let done = Box::pin(self.run_batched(pieces, libraries)).await;
-        Ok(only(done)??.replies.pop())
+        Ok(only(done)??.0.replies.pop())
     }
 
     pub(super) fn message(&self, commands: Vec<RemoteCommand>) -> RemoteCommands {

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
 
 use super::{
@@ -89,6 +89,18 @@ impl PeerService {
         let node = self.host.voting()?;
         let own_vote = node.log().vote().map(convert::from_vote_record);
         Ok((node, convert::vote_request_from_pb(request, own_vote).map_err(malformed)?))
+    }
+
+    /// Runs the writes of a message, unless its sender has fenced it.
+    async fn unless_fenced<T: 'static>(
+        &self,
+        id: Option<pb::ForwardId>,
+        writes: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Status> {
+        let done = self.host.peers().fences().run(id, writes).await;
+        done.ok_or_else(|| {
+            Status::failed_precondition("the write was sent before a broken connection")
+        })
     }
 
     fn vote_response(&self, answer: &VoteResponse<TypeConfig>) -> Response<pb::VoteResponse> {
@@ -238,36 +250,8 @@ impl peer_server::Peer for PeerService {
             ));
         }
         let deadline = WriteDeadline::forwarded(deadline(request.timeout_ms));
-        let traced = request.traceparents.into_iter().map(Parents::of_traceparent);
-        let commands = request.commands.into_iter().zip(traced.chain(repeat(Parents::default())));
-        let proposals = commands.map(|(command, parents)| async move {
-            let turn = node.turn_to_decode(&command, deadline.due).await?;
-            // Every node must be able to read the log, so a member's command is checked like a
-            // client's.
-            let decoded = state::codec::decode_command(command.clone())
-                .map_err(|e| Error::Invalid(e.to_string()))?;
-            decoded.validate_write(state::ValueLimit::MOST)?;
-            if decoded.operation.is_leaders_own() {
-                return Err(Error::Invalid(
-                    "this command cannot be forwarded: only the leader itself may propose it"
-                        .into(),
-                ));
-            }
-            let most_bytes = decoded.operation.answer_limit().max(state::MAX_VALUE_BYTES);
-            let is_numbered = decoded.number.is_some();
-            let cost = node.cost_of(&decoded);
-            drop((decoded, turn));
-            let applied = parents.scope(node.propose(command, &cost, deadline)).await?;
-            // The sender applies the command too, so it need not get a copy of a large outcome.
-            let is_large = applied.outcome.value_bytes() > most_bytes
-                || is_numbered && has_no_room_for_results(&applied.outcome, &cost);
-            match is_large {
-                true => Err(Error::OutcomeUnknown(OUTCOME_IN_LOG.into())),
-                false => Ok(applied),
-            }
-        });
-        let results =
-            futures::future::join_all(proposals).await.iter().map(forward_result).collect();
+        let (id, node) = (request.id, Arc::clone(node));
+        let results = self.unless_fenced(id, propose_all(node, request, deadline)).await?;
         Ok(Response::new(pb::ForwardResponse { results }))
     }
 
@@ -289,8 +273,9 @@ impl peer_server::Peer for PeerService {
         };
         let (transactions, deadline) =
             (request.changes.into_iter().map(decode).collect(), deadline(request.timeout_ms));
-        let results =
-            self.host.peers().runner().run(transactions, WriteDeadline::forwarded(deadline)).await;
+        let (peers, deadline) = (Arc::clone(self.host.peers()), WriteDeadline::forwarded(deadline));
+        let run = async move { peers.runner().run(transactions, deadline).await };
+        let results = self.unless_fenced(request.id, run).await?;
         let result = |result| match result {
             Ok(TxnResult { revision, answer }) => pb::RunResult { error: None, revision, answer },
             Err(error) => {
@@ -309,11 +294,16 @@ impl peer_server::Peer for PeerService {
         let request = self.admit(request, |it| &mut it.header)?;
         let node = self.host.running()?;
         let deadline = deadline(request.timeout_ms);
+        if let Some(message) = request.fence {
+            let fenced = timeout_at(deadline, node.peers().fences().fence(message)).await;
+            fenced.map_err(|_| Status::unavailable("the fenced writes are not committed yet"))?;
+        }
         let witness = request.term.map(|term| Witness { member, term });
         let index = node.leader_view().read_index(request.lease, witness, deadline).await;
         // The member answers the read once it knows that the entry is committed.
         node.commit_news.wanted();
-        Ok(Response::new(convert::read_index_to_pb(index.map_err(not_leader)?)))
+        let response = convert::read_index_to_pb(index.map_err(not_leader)?);
+        Ok(Response::new(pb::ReadIndexResponse { has_fenced: request.fence.is_some(), ..response }))
     }
 
     async fn term(
@@ -464,6 +454,43 @@ impl peer_server::Peer for PeerService {
             Err(other) => Err(not_leader(other)),
         }
     }
+}
+
+/// Proposes the commands of a follower, and returns a result for each.
+async fn propose_all(
+    node: Arc<Node>,
+    request: pb::ForwardRequest,
+    deadline: WriteDeadline,
+) -> Vec<pb::ForwardResult> {
+    let node = &node;
+    let traced = request.traceparents.into_iter().map(Parents::of_traceparent);
+    let commands = request.commands.into_iter().zip(traced.chain(repeat(Parents::default())));
+    let proposals = commands.map(|(command, parents)| async move {
+        let turn = node.turn_to_decode(&command, deadline.due).await?;
+        // Every node must be able to read the log, so a member's command is checked like a
+        // client's.
+        let decoded = state::codec::decode_command(command.clone())
+            .map_err(|e| Error::Invalid(e.to_string()))?;
+        decoded.validate_write(state::ValueLimit::MOST)?;
+        if decoded.operation.is_leaders_own() {
+            return Err(Error::Invalid(
+                "this command cannot be forwarded: only the leader itself may propose it".into(),
+            ));
+        }
+        let most_bytes = decoded.operation.answer_limit().max(state::MAX_VALUE_BYTES);
+        let is_numbered = decoded.number.is_some();
+        let cost = node.cost_of(&decoded);
+        drop((decoded, turn));
+        let applied = parents.scope(node.propose(command, &cost, deadline)).await?;
+        // The sender applies the command too, so it need not get a copy of a large outcome.
+        let is_large = applied.outcome.value_bytes() > most_bytes
+            || is_numbered && has_no_room_for_results(&applied.outcome, &cost);
+        match is_large {
+            true => Err(Error::OutcomeUnknown(OUTCOME_IN_LOG.into())),
+            false => Ok(applied),
+        }
+    });
+    futures::future::join_all(proposals).await.iter().map(forward_result).collect()
 }
 
 /// Whether the sender of a transaction lacks the memory to decode these results while it applies
