@@ -111,6 +111,10 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
             judges(Judge::Messages) && has_followers && !has_shards && plan.round_trip_ms > 0
         }
         Bug::AbandonedPop => plan.drills && judges(Judge::Workers),
+        Bug::UnconditionalPutBack
+        | Bug::StaleCommands
+        | Bug::UnawaitedPutBacks
+        | Bug::UnfencedWrites => plan.departures,
         Bug::AbortedChanges => judges(Judge::Watch),
         Bug::UnmovedRenewals => judges(Judge::Renewals) && does(Operation::Move),
         // If something has expired, a new leader's reads wait for its first entry anyway.

@@ -30,7 +30,7 @@ use openraft::{
     entry::RaftEntry,
     storage::{EntryResponder, RaftStateMachine},
 };
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now, time::Instant};
 
 use super::{
@@ -50,6 +50,7 @@ use crate::{
         transactions::{
             applied_messages::AppliedMessages,
             committed_messages::CommittedMessages,
+            deletions::Deletions,
             kept_outcomes::{Forwarded, KeptOutcomes},
             key_locks::{KeyLocks, RetryableTxn},
             own_writes::OwnWrites,
@@ -85,6 +86,9 @@ pub struct SharedState {
     /// See [`Self::released`].
     released: watch::Sender<u64>,
     own_writes: Arc<OwnWrites>,
+    /// Held from the moment that an entry counts as applied until `own_writes` has its outcomes.
+    reporting: Mutex<()>,
+    deletions: Arc<Deletions>,
     kept_outcomes: KeptOutcomes,
     applied_messages: AppliedMessages,
     messages_for_shards: CommittedMessages,
@@ -116,6 +120,8 @@ impl SharedState {
             applied,
             released,
             own_writes,
+            reporting: Mutex::default(),
+            deletions: Arc::default(),
             kept_outcomes: KeptOutcomes::default(),
             applied_messages: AppliedMessages::default(),
             messages_for_shards: CommittedMessages::default(),
@@ -164,6 +170,11 @@ impl SharedState {
     /// The numbered writes of this node's clients that wait for their outcomes in the log.
     pub(crate) fn own_writes(&self) -> &Arc<OwnWrites> {
         &self.own_writes
+    }
+
+    /// The deletions of keys from which this node's clients are popping.
+    pub(crate) fn deletions(&self) -> &Arc<Deletions> {
+        &self.deletions
     }
 
     /// The outcomes of writes that other shards have forwarded, kept in case a reply is lost.
@@ -230,6 +241,12 @@ impl SharedState {
         let mut applied = self.applied.subscribe();
         // The sender lives as long as self: waiting cannot fail.
         let _ = applied.wait_for(|count| *count > index).await;
+    }
+
+    /// Waits until this node's writes in the entries up to `index` have their outcomes.
+    pub(crate) async fn wait_reported(&self, index: u64) {
+        self.wait_applied(index).await;
+        drop(self.reporting.lock());
     }
 
     /// Waits until the state has this revision.
@@ -424,6 +441,7 @@ impl StateMachine {
         // Apply consumes the commands, so first note what the notifications below need of them.
         let own_writes = self.shared.own_writes.among(commands);
         let forwarded = Forwarded::among(commands);
+        let deletions = self.shared.deletions.among(commands);
         let to_keep = memory_to_keep(commands);
         let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
@@ -463,6 +481,8 @@ impl StateMachine {
             let age = if leads { Duration::ZERO } else { self.age_of(clock) };
             outgoing.add(revision, &messages, leads.then_some(term), age);
         }
+        self.shared.deletions.applied(deletions, &outcomes);
+        let reporting = self.shared.reporting.lock();
         self.shared.publish(&log_id);
         // After `publish`: a read that waits for the clock or for the stamped term must then find
         // the entry's index as applied.
@@ -474,6 +494,7 @@ impl StateMachine {
         // published index to cover every acknowledged write.
         let begins_term = self.shared.own_writes.term_from(0) < term;
         self.shared.own_writes.applied(term, own_writes, &outcomes);
+        drop(reporting);
         if begins_term {
             self.shared.messages_for_shards.begin_term();
             self.shared.messages_for_relay.begin_term();

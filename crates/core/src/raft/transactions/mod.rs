@@ -2,6 +2,8 @@
 
 pub(super) mod applied_messages;
 pub(super) mod committed_messages;
+pub(super) mod deletions;
+pub(super) mod fences;
 pub(super) mod kept_outcomes;
 pub(super) mod key_locks;
 pub(super) mod leader_runs;

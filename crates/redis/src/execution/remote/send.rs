@@ -101,13 +101,14 @@ impl RemoteCommand {
 
 impl Client {
     /// Sends each piece to the batch of its partition's leader, all at the same time. Returns for
-    /// each piece the replies of the commands that have run; the batch may stop before the last
-    /// one. None runs unless the `libraries` are [current](RemoteCommands::libraries).
+    /// each piece the replies of the commands that have run, and their revision; the batch may stop
+    /// before the last command. None runs unless the `libraries` are
+    /// [current](RemoteCommands::libraries).
     pub(crate) async fn run_batched(
         &mut self,
         pieces: Vec<PartitionCommands>,
         libraries: &[LibraryVersion],
-    ) -> Vec<Result<RemoteReplies>> {
+    ) -> Vec<Result<(RemoteReplies, u64)>> {
         let (begun, this) = (Instant::now(), &*self);
         let send = async |PartitionCommands { partition, commands }: PartitionCommands| {
             let classes: Vec<_> =
@@ -134,7 +135,7 @@ impl Client {
             if !replies.logged.channels.is_empty() {
                 commits.push((std::mem::take(&mut replies.logged), result.revision));
             }
-            replies
+            (replies, result.revision)
         };
         let mut replies: Vec<_> = sent.into_iter().map(|one| one.map(&mut note)).collect();
         for (logged, revision) in commits {
@@ -142,7 +143,7 @@ impl Client {
         }
         // The commands of a piece with such messages have used no key, so they fail with them.
         for piece in &mut replies {
-            if let Ok(done) = piece
+            if let Ok((done, _)) = piece
                 && let Err(error) = self.publish_all(std::mem::take(&mut done.messages)).await
             {
                 *piece = Err(error);
@@ -165,7 +166,7 @@ impl Client {
         let partition = command.reach().partitions().first().unwrap_or(0);
         let pieces = vec![PartitionCommands { partition, commands: vec![command] }];
         let done = Box::pin(self.run_batched(pieces, libraries)).await;
-        Ok(only(done)??.replies.pop())
+        Ok(only(done)??.0.replies.pop())
     }
 
     pub(super) fn message(&self, commands: Vec<RemoteCommand>) -> RemoteCommands {
