@@ -519,7 +519,7 @@ async fn lost_notifications_of_one_database_spare_the_subscribers_of_others() {
         listener.ask(command, &reply).await;
         listener
     };
-    let mut exact = listen("SUBSCRIBE __keyevent@0__:set").await;
+    let mut exact = listen("SUBSCRIBE __keyevent@0__:incrby").await;
     let mut prefix = listen("PSUBSCRIBE __keyevent@10__:*").await;
     let of_key = listen("SUBSCRIBE __keyspace@1__:a").await;
     let of_all = listen("PSUBSCRIBE __keyevent@[0-9]__:del").await;
@@ -538,8 +538,8 @@ async fn lost_notifications_of_one_database_spare_the_subscribers_of_others() {
         let count = Operation::Increment { key: key.into(), delta: 1, initial: 0, ttl_ms: None };
         apply("default", count.clone());
         apply("10", count);
-        exact.expect(&message(&["message", "__keyevent@0__:set", key]), key).await;
-        let event = ["pmessage", "__keyevent@10__:*", "__keyevent@10__:set", key];
+        exact.expect(&message(&["message", "__keyevent@0__:incrby", key]), key).await;
+        let event = ["pmessage", "__keyevent@10__:*", "__keyevent@10__:incrby", key];
         prefix.expect(&message(&event), key).await;
     }
     of_key.expect_end("the subscriber to a key of that database").await;

@@ -107,7 +107,7 @@ async fn changes_that_overflow_the_history_are_reported() {
     assert_eq!(writer.try_ask(&transaction).await.unwrap(), "[1 OK 1 1 1 1]");
     writer.script("DEL a b c d => 4\nSET cached x => OK").await;
     for (subscriber, cache) in &mut clients {
-        let small = [("lpush", "list"), ("set", "new"), ("expire", "new")];
+        let small = [("rpush", "list"), ("set", "new"), ("expire", "new")];
         let large = ["expire", "del"].map(|event| keys.map(|key| (event, key))).concat();
         for (event, key) in small.into_iter().chain(large).chain([("set", "cached")]) {
             subscriber

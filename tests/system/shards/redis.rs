@@ -208,7 +208,7 @@ async fn changes_of_keys_are_reported_on_all_shards() {
         subscriber.is(&format!("SUBSCRIBE {channel}"), &format!("[subscribe {channel} 1]")).await;
         let mut owner = Redis::at(&all, 1 - shard, database).await;
         owner.script("RPUSH key a => 1\nDEL key => 1\nSET key value PX 100 => OK").await;
-        for event in ["lpush", "del", "set", "expire", "expired"] {
+        for event in ["rpush", "del", "set", "expire", "expired"] {
             subscriber.gets(&format!("[message {channel} {event}]")).await;
         }
     }
