@@ -251,6 +251,7 @@ impl Pipeline {
         let operation = Operation::Publish(vec![published]);
         self.requests.push_back(Request::Write(Write { keyspace, session, operation }));
         self.commands.push_back(UnansweredCommand {
+            revision: 0,
             requests: 1,
             outcomes: 1,
             answer: Box::new(move |outcomes| next(outcomes).map(|_| receivers.into())),
