@@ -2,11 +2,13 @@
 
 use larder_base::error::Rejection;
 use larder_state::{
-    Command, Condition, Cost, EvictionPlan, Machine, Operation, Outcome, database_id,
+    Command, Condition, Cost, EvictionPlan, FEATURE_LEVEL, Machine, Operation, Outcome, Policy,
+    database_id,
 };
 
-use crate::support::{
-    apply, apply_commands, apply_one, copy, machine_at, multi, set, set_if, stamp,
+use crate::{
+    eviction::timed,
+    support::{apply, apply_commands, apply_one, copy, machine_at, multi, set, set_if, stamp},
 };
 
 const KEYS: usize = 30_000;
@@ -56,4 +58,36 @@ fn a_write_that_would_fail_evicts_nothing() {
     assert!(plan(&machine, &Command::new(too_large.clone())).is_none());
     let refused = apply_one(&mut machine, too_large).outcome;
     assert!(matches!(refused, Outcome::Rejected(Rejection::NoRoom { .. })), "{refused:?}");
+}
+
+/// The writes have sizes around the most that fits. Either another database has the victims, or the
+/// write's own.
+#[test]
+fn no_slice_evicts_for_a_write_that_is_refused() {
+    let mut full = machine_at(FEATURE_LEVEL);
+    let page = |nth: usize| timed(nth.to_string(), &"1".into(), 1000);
+    apply(&mut full, 0, (0..KEYS).map(page).collect());
+    let cap = full.bytes();
+    apply_one(&mut full, Operation::SetLimits { cap, evict: false });
+    for policy in [Policy::AllKeys, Policy::Volatile] {
+        apply_one(
+            &mut full,
+            Operation::SetKeyspace { cap: None, policy: Some(policy), evict: false },
+        );
+        for keyspace in [0, database_id("1").unwrap()] {
+            let fits = [80, 95, 105].map(|percent| {
+                let (mut machine, half) = (full.clone(), "x".repeat(cap as usize * percent / 200));
+                let write = multi([set("a", &half), set("b", &half)]);
+                let write = Command { keyspace, ..Command::new(write) };
+                if let Some(EvictionPlan { slice, slices }) = plan(&machine, &write) {
+                    (0..slices).for_each(|_| drop(apply_one(&mut machine, slice.clone())));
+                }
+                let outcome = apply_commands(&mut machine, stamp(0), vec![write]).remove(0).outcome;
+                let fits = !matches!(outcome, Outcome::Rejected(_));
+                assert!(fits || machine.keys() == full.keys(), "{policy}, {keyspace}, {percent} %");
+                fits
+            });
+            assert_eq!(fits, [true, policy == Policy::AllKeys, false]);
+        }
+    }
 }

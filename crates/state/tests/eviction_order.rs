@@ -177,16 +177,24 @@ const CAPACITY: u64 = 2000;
 const LAYOUTS: [[Queue; 2]; 3] =
     [[(0, false), (1, false)], [(0, false), (0, true)], [(1, true), (2, false)]];
 
-/// Runs a workload at the last level that ignores the age of victims, and at the current one. Each
-/// result is a percentage of hits.
+/// The last feature level that evicts young keys like all others.
+const WITHOUT_YOUTH: u32 = 7;
+/// The percentage points of hits that sparing the young keys may cost.
+const COST_OF_YOUTH: f64 = 1.5;
+
+/// Runs a workload at the last level that ignores the age of victims, at the last one without young
+/// keys, and at the current one. Each result is a percentage of hits.
 fn compare(name: &str, tolerance: f64, workload: impl Fn(&mut Cache, [Queue; 2]) -> f64) {
     let results = LAYOUTS.map(|layout| {
-        let [before, now] = [DATABASES_LEVEL, FEATURE_LEVEL]
-            .map(|level| workload(&mut Cache::new(level, CAPACITY, Policy::AllKeys), layout));
-        println!("{name}, {layout:?}: {before:.2} % at level {DATABASES_LEVEL}, {now:.2} % now");
-        (before, now)
+        let levels = [DATABASES_LEVEL, WITHOUT_YOUTH, FEATURE_LEVEL];
+        let hits =
+            levels.map(|level| workload(&mut Cache::new(level, CAPACITY, Policy::AllKeys), layout));
+        println!("{name}, {layout:?}: {hits:.2?} % at the levels {levels:?}");
+        hits
     });
-    assert!(results.iter().all(|(before, now)| *now >= before - tolerance), "{results:?}");
+    for [first, second, now] in results {
+        assert!(second >= first - tolerance && now >= second - COST_OF_YOUTH, "{results:?}");
+    }
 }
 
 fn percent(hits: impl Iterator<Item = bool>) -> f64 {
@@ -252,6 +260,39 @@ fn no_hits_are_lost_under_zipfs_law() {
             });
             percent(reads.skip(12_000))
         });
+    }
+}
+
+/// A cache with skewed reads, and a `SET` with a TTL after each miss. Nobody reads the locks, and
+/// each is held while a twentieth of the cache is written anew.
+#[test]
+fn held_locks_stay_in_a_busy_cache() {
+    for (policy, of_locks) in [(Policy::Volatile, 0), (Policy::Volatile, 1), (Policy::AllKeys, 0)] {
+        let [before, now] = [WITHOUT_YOUTH, FEATURE_LEVEL].map(|level| {
+            let mut cache = Cache::new(level, CAPACITY, policy);
+            let (mut random, mut hits, mut kept) =
+                (StdRng::seed_from_u64(1), Vec::new(), Vec::new());
+            for number in (1 << 32..).take(200) {
+                let (lock, mut misses) = (key((of_locks, true), number), 0);
+                cache.set(lock);
+                while misses < CAPACITY / 20 {
+                    let is_hit = cache.get_or_set(key((0, true), zipf(&mut random)));
+                    misses += u64::from(!is_hit);
+                    hits.push(is_hit);
+                }
+                kept.push(cache.find(lock).is_some());
+                let delete = Operation::Delete {
+                    key: lock.name(),
+                    if_version: None,
+                    return_previous: false,
+                };
+                let delete = Command { keyspace: lock.keyspace(), ..Command::new(delete) };
+                apply_commands(&mut cache.machine, stamp(0), vec![delete]);
+            }
+            (percent(hits.into_iter().skip(12_000)), percent(kept.into_iter().skip(50)))
+        });
+        println!("{policy}, database {of_locks}: % of hits and locks {before:.2?}, now {now:.2?}");
+        assert!(now.0 >= before.0 - COST_OF_YOUTH && now.1 == 100.0, "{before:?}, {now:?}");
     }
 }
 

@@ -44,3 +44,4 @@ mod tombstones;
 /// As in the binary. `allocated` reads its counters.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+mod youth;

@@ -14,6 +14,10 @@
 //! queue. Taking whole victims in that proportion would evict the hot keys of a small database.
 //! A victim may still give way to an [older key](older_victim) of another queue.
 //!
+//! The members divide the bytes of [young keys](crate::keyspace::youth) by max-min fairness: all
+//! get the same allowance, which grows by what the small ones do not use. So a small database of
+//! locks beside a large cache is young as a whole.
+//!
 //! # Invariants
 //! - Between commands, each member has the group's cap as its effective cap, and one policy.
 //! - Without a used database, nothing here has an effect.
@@ -26,6 +30,7 @@ use crate::{
         Keyspace, MARK_MAX, Standing,
         databases::{BASE_ID, is_database},
         older_victim,
+        youth::young_last,
     },
     machine::hash::EntryHash,
     map::Record,
@@ -44,6 +49,8 @@ pub(crate) struct GroupChange {
     cap: Option<u64>,
     bytes: u64,
     revision: u64,
+    /// The allowance of each member for its young keys.
+    young: u64,
     /// The database that the command has inserted.
     inserted: Option<u32>,
 }
@@ -54,6 +61,8 @@ pub(crate) struct SharedCap {
     pub(crate) cap: u64,
     /// The bytes that the other members cannot evict. They may exceed the cap.
     pub(crate) pinned: u64,
+    /// The allowance of each member for its young keys.
+    pub(crate) young: u64,
 }
 
 /// A member that may give victims.
@@ -77,6 +86,10 @@ pub(crate) struct Fill {
     pub(crate) bytes: u64,
     /// The number of keys that the policy may evict.
     pub(crate) evictable: u64,
+    /// The bytes that the policy may not evict.
+    pub(crate) pinned: u64,
+    /// The bytes that no write may evict: also those of young keys, under `volatile`.
+    pub(crate) kept: u64,
 }
 
 impl Demand {
@@ -93,6 +106,11 @@ impl Demand {
 
 fn is_served(keyspace: &Keyspace) -> bool {
     keyspace.standing == Standing::Served
+}
+
+/// The bytes of a member that no write may evict, under this allowance for young keys.
+fn kept_bytes(member: &Keyspace, allowance: u64) -> u64 {
+    if is_served(member) { member.kept_bytes(allowance, 0) } else { member.bytes() }
 }
 
 impl Machine {
@@ -116,14 +134,39 @@ impl Machine {
         self.members().map(|(_, member)| member.bytes()).sum()
     }
 
+    /// The allowance of each member for its young keys. It stays the same during a command.
+    fn group_allowance(&self) -> u64 {
+        if let Some(change) = self.databases.change {
+            return change.young;
+        }
+        let default = self.keyspaces.get(&0).zip(self.group_cap());
+        let (total, mut allowance) = (default.map_or(0, |(one, cap)| one.young_part(cap)), 0);
+        loop {
+            let sizes = self.served_members().map(|(_, member)| member.evictable_bytes());
+            let (left, large) = sizes.fold((total, 0), |(left, large), size| {
+                if size <= allowance { (left - size, large) } else { (left, large + 1) }
+            });
+            match left.checked_div(large) {
+                None => return total,
+                Some(more) if more > allowance => allowance = more,
+                Some(_) => return allowance,
+            }
+        }
+    }
+
     /// How full the keyspace or its group is; `None` without a cap.
     pub(crate) fn fill(&self, id: u32) -> Option<Fill> {
         if self.is_in_group(id) {
             let evictable = self.served_members().map(|(_, member)| member.evictable()).sum();
-            return Some(Fill { cap: self.group_cap()?, bytes: self.group_bytes(), evictable });
+            let [pinned, kept] = [0, self.group_allowance()]
+                .map(|young| self.members().map(|(_, member)| kept_bytes(member, young)).sum());
+            let (cap, bytes) = (self.group_cap()?, self.group_bytes());
+            return Some(Fill { cap, bytes, evictable, pinned, kept });
         }
         let own = self.visible(id)?;
-        Some(Fill { cap: own.effective_cap?, bytes: own.bytes(), evictable: own.evictable() })
+        let (cap, bytes, evictable) = (own.effective_cap?, own.bytes(), own.evictable());
+        let [pinned, kept] = [0, own.young_allowance()].map(|young| own.kept_bytes(young, 0));
+        Some(Fill { cap, bytes, evictable, pinned, kept })
     }
 
     /// The keyspaces among which the total cap is distributed, each with the counted bytes under
@@ -143,12 +186,10 @@ impl Machine {
     /// From [`METERED_LEVEL`] on, also returns the group's cap.
     pub(crate) fn caps_for_writes(&self, id: u32) -> (Option<u64>, Option<SharedCap>) {
         let Some(cap) = self.group_cap() else { return (None, None) };
-        let pinned =
-            self.bytes_of_others(
-                id,
-                |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() },
-            );
-        let shared = (self.feature_level >= METERED_LEVEL).then_some(SharedCap { cap, pinned });
+        let young = self.group_allowance();
+        let pinned = self.bytes_of_others(id, |other| kept_bytes(other, young));
+        let shared =
+            (self.feature_level >= METERED_LEVEL).then_some(SharedCap { cap, pinned, young });
         (Some(cap.saturating_sub(pinned)), shared)
     }
 
@@ -177,11 +218,12 @@ impl Machine {
     /// [`Self::leave_group`] must follow.
     pub(crate) fn enter_group(&mut self, id: u32) {
         let (cap, bytes, revision) = (self.group_cap(), self.group_bytes(), self.revision);
-        let new = self.new_database(id);
+        let (young, new) = (self.group_allowance(), self.new_database(id));
         let change = self.databases.change.get_or_insert(GroupChange {
             cap,
             bytes,
             revision,
+            young,
             inserted: None,
         });
         if let Some(new) = new {
@@ -214,7 +256,12 @@ impl Machine {
         }
         let demand =
             Demand { bytes: self.group_bytes().saturating_sub(bound), removals: usize::MAX };
-        self.shrink_group(demand, |record| record.version() > before.revision, hash);
+        self.shrink_members(
+            demand,
+            before.young,
+            |record| record.version() > before.revision,
+            hash,
+        );
     }
 
     /// Whether the group is above a lowered cap, and can evict.
@@ -235,7 +282,18 @@ impl Machine {
     /// Removes expired keys, and then victims of the policy.
     pub(crate) fn shrink_group(
         &mut self,
+        demand: Demand,
+        spared: impl Fn(&Record) -> bool + Copy,
+        hash: &mut EntryHash,
+    ) {
+        self.shrink_members(demand, self.group_allowance(), spared, hash);
+    }
+
+    /// Young keys go last. The cap of a write ensures that it needs none under `volatile`.
+    fn shrink_members(
+        &mut self,
         mut demand: Demand,
+        allowance: u64,
         spared: impl Fn(&Record) -> bool + Copy,
         hash: &mut EntryHash,
     ) {
@@ -250,7 +308,8 @@ impl Machine {
             return;
         }
         match self.keyspaces.get(&0).map(|default| default.policy) {
-            Some(Policy::AllKeys | Policy::Volatile) => self.evict_by_sieve(demand, spared, hash),
+            Some(Policy::AllKeys | Policy::Volatile) => young_last(allowance)
+                .for_each(|allowance| self.evict_by_sieve(&mut demand, allowance, spared, hash)),
             Some(Policy::VolatileTtl) => self.evict_by_deadline(demand, spared, hash),
             Some(Policy::NoEviction) | None => {}
         }
@@ -304,7 +363,8 @@ impl Machine {
 
     fn evict_by_sieve(
         &mut self,
-        mut demand: Demand,
+        demand: &mut Demand,
+        allowance: u64,
         spared: impl Fn(&Record) -> bool + Copy,
         hash: &mut EntryHash,
     ) {
@@ -320,7 +380,12 @@ impl Machine {
             let random = xxh3_64_with_seed(&step.to_le_bytes(), self.revision);
             let Some((chosen, nth)) = choose(&mut candidates, random) else { return };
             let Some(member) = self.keyspaces.get_mut(&chosen.id) else { return };
-            match member.step_hand(nth, random >> 32, passed >= MAX_PASSED) {
+            if allowance > 0 && member.evictable_bytes() <= allowance {
+                // All of its keys are young.
+                chosen.keys = 0;
+                continue;
+            }
+            match member.step_hand(allowance, nth, random >> 32, passed >= MAX_PASSED) {
                 None => passed += 1,
                 Some(victim) if spared(&victim) => {
                     chosen.spared += 1;
@@ -331,7 +396,7 @@ impl Machine {
                 }
                 Some(victim) => {
                     (chosen.spared, passed) = (0, 0);
-                    let (id, victim) = self.victim_or_older(chosen.id, victim, spared);
+                    let (id, victim) = self.victim_or_older(chosen.id, victim, allowance, spared);
                     demand.count(self.evict_member(id, &victim, hash));
                     if let Some(evicting) = candidates.iter_mut().find(|one| one.id == id) {
                         evicting.keys = evicting.keys.saturating_sub(1);
@@ -346,9 +411,10 @@ impl Machine {
         &mut self,
         id: u32,
         victim: Record,
+        allowance: u64,
         spared: impl Fn(&Record) -> bool,
     ) -> (u32, Record) {
-        let older = older_victim(self.served_members(), id, &victim, spared);
+        let older = older_victim(self.served_members(), id, &victim, allowance, spared);
         if let Some(member) = self.keyspaces.get_mut(&id).filter(|_| older.is_some()) {
             member.hold_hand(&victim);
         }

@@ -2,7 +2,8 @@
 //! the replicated state, so every node removes the same keys, and caps hold at every log index.
 //!
 //! - The methods of `Change` make room for one write, whose size bounds that work. They never evict
-//!   *spared* keys, such as those of the write itself.
+//!   *spared* keys, such as those of the write itself. They evict
+//!   [young keys](crate::keyspace::youth) last, and under `volatile` not at all.
 //! - `Machine::expire_and_evict` removes up to [`ENTRY_REMOVALS`] due keys and sessions in each
 //!   entry. Below feature level 3, a *tick* (an entry without commands) removes up to
 //!   [`TICK_REMOVALS`].
@@ -24,7 +25,10 @@ use super::{
     Cause, MAX_SESSIONS_BYTES, METERED_LEVEL, Machine, Operation, Policy, SESSIONS_PART,
     TxnOperation,
     apply::{Change, Pass, Shared},
-    keyspace::{Keyspace, SURELY_SPARED, Standing},
+    keyspace::{
+        Keyspace, SURELY_SPARED, Standing,
+        youth::{YOUTH_LEVEL, young_last},
+    },
     map::Record,
 };
 use crate::{
@@ -126,7 +130,7 @@ impl Change<'_> {
 
     /// The cap of the keyspace's group, or else its own `cap`.
     fn shared_cap(&self, cap: u64) -> SharedCap {
-        self.keyspace.shared_cap.unwrap_or(SharedCap { cap, pinned: 0 })
+        self.keyspace.shared_cap.unwrap_or(SharedCap { cap, pinned: 0, young: 0 })
     }
 
     /// The most bytes of one collection. If the policy evicts, that is half of the cap: otherwise a
@@ -151,10 +155,18 @@ impl Change<'_> {
             spared.is_some_and(|one| one.order() == record.order() && one.key() == record.key())
         };
         // A write that does not fit must not evict anything.
-        let enough = growth == 0
-            || planted::has(Bug::OverfullKeyspace)
-            || self.keyspace.can_shrink(bound, spared) && self.shrink(bound, is_spared, 1);
+        if growth == 0 || planted::has(Bug::OverfullKeyspace) {
+            return Ok(());
+        }
+        self.expire_before_check(bound);
+        let enough = self.keyspace.can_shrink(bound, spared) && self.shrink(bound, is_spared, 1);
         if enough { Ok(()) } else { Err(Rejection::NoRoom { needed, cap }) }
+    }
+
+    /// Removes expired keys down to `to` bytes, so that `can_shrink` takes none of them for young.
+    fn expire_before_check(&mut self, to: u64) {
+        let is_needed = self.feature_level >= YOUTH_LEVEL && !self.is_trial;
+        while is_needed && self.keyspace.bytes() > to && self.expire_first() {}
     }
 
     /// Shrinks the keyspace to `bound` bytes after the branch of a transaction, but keeps the keys
@@ -167,11 +179,15 @@ impl Change<'_> {
     ) -> Result<(), Rejection> {
         let Some(cap) = self.keyspace.effective_cap else { return Ok(()) };
         let (version, empties) = (*self.revision, branch.iter().all(TxnOperation::may_exceed));
-        // Without this check, a transaction that cannot fit evicts all keys before its rollback.
-        if self.feature_level >= METERED_LEVEL
-            && self.keyspace.bytes().saturating_sub(bound) > SLICE_BYTES
-            && !empties
-        {
+        // Without this check, a transaction that cannot fit evicts all keys before its rollback,
+        // and its trial run succeeds.
+        let unchecked = match self.feature_level {
+            YOUTH_LEVEL.. => 0,
+            METERED_LEVEL.. => SLICE_BYTES,
+            _ => u64::MAX,
+        };
+        self.expire_before_check(bound);
+        if self.keyspace.bytes().saturating_sub(bound) > unchecked && !empties {
             let keys: BTreeSet<_> = branch.iter().flat_map(TxnOperation::keys).collect();
             let named = keys.into_iter().filter_map(|key| self.keyspace.get(key));
             if !self.keyspace.can_shrink(bound, named.filter(|record| record.version() == version))
@@ -179,7 +195,7 @@ impl Change<'_> {
                 return Err(Rejection::NoRoom { needed: self.keyspace.bytes(), cap });
             }
         }
-        let SharedCap { cap: whole, pinned } = self.shared_cap(cap);
+        let SharedCap { cap: whole, pinned, .. } = self.shared_cap(cap);
         if self.shrink(bound, |record| record.version() == version, 2 * branch.len())
             || empties && pinned + self.keyspace.bytes() <= whole + whole / STREAM_METADATA_PART
         {
@@ -220,13 +236,16 @@ impl Change<'_> {
         // Each try continues where the last one gave up.
         let tries =
             if self.feature_level < METERED_LEVEL { 1 } else { 1 + spared_keys / SURELY_SPARED };
-        while self.keyspace.bytes() > to {
-            match (0..tries).find_map(|_| self.keyspace.victim(spared)) {
-                Some(victim) => self.evict(&victim),
-                None => return false,
+        let rounds = if self.keyspace.policy == Policy::Volatile { 1 } else { 2 };
+        for allowance in young_last(self.keyspace.young_allowance()).take(rounds) {
+            while self.keyspace.bytes() > to
+                && let Some(victim) =
+                    (0..tries).find_map(|_| self.keyspace.victim(allowance, spared))
+            {
+                self.evict(&victim);
             }
         }
-        true
+        self.keyspace.bytes() <= to
     }
 }
 
@@ -254,6 +273,13 @@ impl Machine {
         let own = self.keyspaces.get_key_value(&keyspace).filter(|_| !is_database(keyspace));
         let databases = self.used_databases().filter(|_| keyspace == 0);
         own.into_iter().chain(databases).map(|(_, one)| one.queue_evictions).sum()
+    }
+
+    /// The bytes of a keyspace that its policy cannot evict, and its cap. `None` without a cap, and
+    /// for a database: those count for "default".
+    pub fn unevictable_bytes(&self, keyspace: u32) -> Option<(u64, u64)> {
+        let fill = self.fill(keyspace).filter(|_| !is_database(keyspace))?;
+        Some((fill.pinned, fill.cap))
     }
 
     /// Begins those counts anew, so that a replay reports no eviction a second time.
@@ -337,7 +363,9 @@ impl Machine {
             let evicts_alone = !(has_group && (*id == 0 || is_database(*id)));
             while steps > 0 && !dropped && evicts_alone && is_over(change.keyspace) {
                 steps -= 1;
-                match change.keyspace.victim(|_| false) {
+                let mut allowances = young_last(change.keyspace.young_allowance());
+                match allowances.find_map(|allowance| change.keyspace.victim(allowance, |_| false))
+                {
                     Some(victim) => change.evict(&victim),
                     None => break,
                 }

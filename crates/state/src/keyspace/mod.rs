@@ -10,7 +10,7 @@
 //! number, its order, and each use raises the key's mark, up to [`MARK_MAX`]. A hand moves through
 //! the queue in ascending order and wraps around. It lowers the mark of each key that it passes and
 //! evicts the first key without one. A key that returns soon after its eviction starts with a mark
-//! ([`Ghost`]). The second queue of S3-FIFO would help only sequential reads.
+//! ([`Ghost`]). The hand turns back before the [young keys](youth).
 //!
 //! Keys with a deadline have their own queue, so the volatile policies need not search for them.
 //! [`Policy::AllKeys`] moves the hands of both queues in proportion to their lengths. A victim of
@@ -36,6 +36,7 @@ mod usage;
 mod value_size;
 mod victims;
 pub(crate) mod view;
+pub(crate) mod youth;
 
 use std::{borrow::Cow, ops::Bound, sync::Arc};
 

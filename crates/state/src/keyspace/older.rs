@@ -24,11 +24,12 @@ const NEW_PART: u64 = 4;
 
 /// The key to evict instead of `victim`, and the id of its keyspace. `keyspaces` evict as one, and
 /// `victim` is in the one with the id `own`. If there is such a key, [`Keyspace::hold_hand`] must
-/// follow.
+/// follow. `allowance` is that of each keyspace for its [young keys](super::youth).
 pub(crate) fn older_victim<'a>(
     keyspaces: impl Iterator<Item = (u32, &'a Keyspace)> + Clone,
     own: u32,
     victim: &Record,
+    allowance: u64,
     spared: impl Fn(&Record) -> bool,
 ) -> Option<(u32, Record)> {
     let (_, keyspace) = keyspaces.clone().find(|(id, _)| *id == own)?;
@@ -47,7 +48,7 @@ pub(crate) fn older_victim<'a>(
     let mut keys = 0;
     // Orders of different keyspaces are unrelated, so the version gives the age.
     let older = others.filter_map(|queue| {
-        let next = queue.next_victim(MOST_SWEPT / count)?;
+        let next = queue.next_victim(MOST_SWEPT / count, allowance)?;
         let is_older = next.version() < victim.version() && !spared(next);
         is_older.then(|| keys += queue.len()).map(|()| (queue.id, next))
     });
@@ -77,12 +78,14 @@ impl<'a> KeyspaceQueue<'a> {
 
     /// The first key without a mark among the `most` keys ahead of the hand, unless it is new. Only
     /// half of the queue is searched: the other keys have lost a mark too recently.
-    fn next_victim(self, most: usize) -> Option<&'a Record> {
+    fn next_victim(self, most: usize, allowance: u64) -> Option<&'a Record> {
         let nth = self.keyspace.random_key_number()?;
         let needs_deadline = self.keyspace.policy != Policy::AllKeys;
-        let trees = self.keyspace.trees(self.keyspace.place_of_nth(nth, needs_deadline))?;
+        let place = self.keyspace.place_of_nth(nth, needs_deadline);
+        let trees = self.keyspace.trees(place)?;
+        let young = self.keyspace.first_young(place, allowance)?;
         let Queue { records, hand } = if self.expires { &trees.expiring } else { &trees.lasting };
-        let next = records.next_unmarked(*hand, most.min(records.len() / 2))?;
+        let next = records.next_unmarked(*hand, young, most.min(records.len() / 2))?;
         (trees.next - next.order() > records.len() as u64 / NEW_PART).then_some(next)
     }
 }

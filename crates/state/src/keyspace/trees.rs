@@ -3,9 +3,10 @@
 //!
 //! Each new key gets the next *order*, its number in an eviction queue. Each use raises the key's
 //! *mark*. A *hand* moves through the queue, lowers the marks, and stops at a key without one. The
-//! caller can *spare* keys, such as those of the current write, and the hand then skips them.
+//! caller can *spare* keys, such as those of the current write, and the hand then skips them. A
+//! hand wraps around before the order `young`, at which the [young keys](super::youth) begin.
 
-use super::{Arrival, Keyspace, MARK_MAX, SURELY_SPARED, usage::Usage};
+use super::{Arrival, Keyspace, MARK_MAX, SURELY_SPARED, usage::Usage, youth::Youth};
 use crate::{
     Elements, Garbage, Summary, ValueType,
     elements::collections::Collections,
@@ -53,6 +54,8 @@ pub(crate) struct Trees {
     pub(crate) arrival: Arrival,
     pub(super) usage: Usage,
     pub(super) expiring_usage: Usage,
+    /// Derived: the young keys at the last eviction, and all that came since.
+    pub(super) youth: Youth,
     /// Derived: counted bytes of the entries replaced or removed since [`Self::take_released`].
     pub(super) released: u64,
 }
@@ -66,9 +69,14 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    fn victim(&mut self, spared: impl Fn(&Record) -> bool, most_spared: usize) -> Option<Record> {
+    fn victim(
+        &mut self,
+        young: u64,
+        spared: impl Fn(&Record) -> bool,
+        most_spared: usize,
+    ) -> Option<Record> {
         for _ in 0..=most_spared {
-            let (order, victim) = self.records.sweep(self.hand, SWEEP_CHUNKS)?;
+            let (order, victim) = self.records.sweep(self.hand, young, SWEEP_CHUNKS)?;
             self.hand = order + 1;
             if !spared(&victim) {
                 return Some(victim);
@@ -189,6 +197,9 @@ impl Trees {
         if record.deadline().is_some() {
             change(&mut self.expiring_usage, usage);
         }
+        if let Some(young) = self.youth.usage_with(record) {
+            change(young, usage);
+        }
     }
 
     /// Replaces the record with the same key and order, and raises its mark by `marks`. Returns the
@@ -268,7 +279,7 @@ impl Trees {
         garbage.add(0, std::mem::take(&mut self.collections));
         garbage.add(0, std::mem::take(&mut self.lasting.records));
         garbage.add(0, std::mem::take(&mut self.expiring.records));
-        (self.usage, self.expiring_usage) = Default::default();
+        (self.usage, self.expiring_usage, self.youth) = Default::default();
         garbage
     }
 
@@ -281,27 +292,32 @@ impl Trees {
     pub(super) fn victim(
         &mut self,
         needs_deadline: bool,
+        young: u64,
         spared: impl Fn(&Record) -> bool + Copy,
         most: usize,
     ) -> Option<Record> {
         let Self { lasting, expiring, credit, .. } = self;
         if needs_deadline {
-            return expiring.victim(spared, most);
+            return expiring.victim(young, spared, most);
         }
         let (few, all) = (expiring.records.len() as u64, self.map.len() as u64);
         *credit = credit.saturating_add(few);
         if *credit >= all {
             *credit = credit.saturating_sub(all);
-            expiring.victim(spared, most).or_else(|| lasting.victim(spared, most))
+            expiring.victim(young, spared, most).or_else(|| lasting.victim(young, spared, most))
         } else {
-            lasting.victim(spared, most).or_else(|| expiring.victim(spared, most))
+            lasting.victim(young, spared, most).or_else(|| expiring.victim(young, spared, most))
         }
     }
 
     /// Moves both hands in proportion to the lengths of their queues, until one has passed a key
     /// without a mark. So every key is visited equally often, as in one queue. Returns `None` if a
     /// queue is empty, or after as many keys as one sweep may pass.
-    pub(super) fn victim_of_both(&mut self, spared: impl Fn(&Record) -> bool) -> Option<Record> {
+    pub(super) fn victim_of_both(
+        &mut self,
+        young: u64,
+        spared: impl Fn(&Record) -> bool,
+    ) -> Option<Record> {
         let Self { lasting, expiring, credit, .. } = self;
         let (few, all) = (expiring.records.len() as u64, self.map.len() as u64);
         let mut passed = 0;
@@ -312,7 +328,7 @@ impl Trees {
             let share = stride.min((*credit / all) as usize);
             *credit %= all;
             for (queue, keys) in [(&mut *expiring, share), (&mut *lasting, stride - share)] {
-                match queue.records.sweep_within(queue.hand, keys) {
+                match queue.records.sweep_within(queue.hand, young, keys) {
                     Ok(victim) => {
                         queue.hand = victim.order() + 1;
                         if !spared(&victim) {
@@ -332,13 +348,16 @@ impl Trees {
     pub(super) fn step_hand(
         &mut self,
         needs_deadline: bool,
+        young: u64,
         random: u64,
         is_forced: bool,
     ) -> Option<Record> {
         let expires = random.checked_rem(self.map.len() as u64)? < self.deadlines.len() as u64;
-        let Queue { records, hand } =
-            if needs_deadline || expires { &mut self.expiring } else { &mut self.lasting };
-        let order = records.onwards(*hand).next().or_else(|| records.onwards(0).next())?.order();
+        let has_old = |queue: &Queue| queue.records.has_any_before(young);
+        let expires = needs_deadline
+            || if expires { has_old(&self.expiring) } else { !has_old(&self.lasting) };
+        let Queue { records, hand } = if expires { &mut self.expiring } else { &mut self.lasting };
+        let order = records.next_in_ring(*hand, young)?.order();
         *hand = order + 1;
         let (record, mark) = records.get(order)?;
         if mark == 0 || is_forced {
@@ -357,6 +376,7 @@ impl Trees {
             let summary = Summary::of_packed(record.value_type(), packed);
             assert_eq!(summary, record.summary(), "packed elements do not match their summary");
         }
+        self.check_youth();
         self.deadlines.check_invariants();
         self.field_deadlines.check_invariants();
         let mut first_fields: Vec<_> = self.map.iter().filter_map(field_deadline_entry).collect();

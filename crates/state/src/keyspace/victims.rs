@@ -6,7 +6,7 @@
 //! In a divided keyspace, a partition gives the victim with a probability in proportion to its
 //! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
 
-use super::{Keyspace, Trees, hash, older_victim, trees::MAX_SPARED};
+use super::{Keyspace, TreeGroup, Trees, hash, older_victim, trees::MAX_SPARED};
 use crate::{Policy, ValueType, map::Record};
 
 /// From this feature level on, the queues of a keyspace act as one, and a victim may give way to an
@@ -27,28 +27,40 @@ impl Keyspace {
         }
     }
 
+    /// The counted bytes that the policy may evict.
+    pub(crate) fn evictable_bytes(&self) -> u64 {
+        match self.policy {
+            Policy::NoEviction => 0,
+            Policy::AllKeys => self.count(self.sums_in_scope().usage),
+            Policy::Volatile | Policy::VolatileTtl => {
+                self.count(self.sums_in_scope().expiring_usage)
+            }
+        }
+    }
+
     /// The counted bytes that the policy may not evict.
     pub(crate) fn pinned_bytes(&self) -> u64 {
-        self.bytes()
-            - match self.policy {
-                Policy::NoEviction => 0,
-                Policy::AllKeys => self.count(self.sums_in_scope().usage),
-                Policy::Volatile | Policy::VolatileTtl => {
-                    self.count(self.sums_in_scope().expiring_usage)
-                }
-            }
+        self.bytes() - self.evictable_bytes()
     }
 
     /// Moves a hand past one key, and returns the key if it has no mark or `is_forced` is set.
     /// `nth` is below [`Self::evictable`] and chooses the partition. `random` chooses the queue.
-    pub(crate) fn step_hand(&mut self, nth: u64, random: u64, is_forced: bool) -> Option<Record> {
+    pub(crate) fn step_hand(
+        &mut self,
+        allowance: u64,
+        nth: u64,
+        random: u64,
+        is_forced: bool,
+    ) -> Option<Record> {
         let needs_deadline = self.policy != Policy::AllKeys;
-        let place = self.place_of_nth(nth, needs_deadline);
-        self.edit(place, |trees| trees.step_hand(needs_deadline, random, is_forced))
+        let (place, young) = self
+            .places_from(nth)
+            .find_map(|place| Some((place, self.advance_youth(place, allowance)?)))?;
+        self.edit(place, |trees| trees.step_hand(needs_deadline, young, random, is_forced))
     }
 
-    /// Whether evictions can shrink the keyspace to `to` bytes while `spared` stays. Without
-    /// eviction only expired keys can go, which this does not count: it returns `true`.
+    /// Whether a write can shrink the keyspace to `to` bytes while `spared` stays. Without eviction
+    /// only expired keys can go, which this does not count: it returns `true`.
     pub(crate) fn can_shrink<'a>(
         &self,
         to: u64,
@@ -57,20 +69,26 @@ impl Keyspace {
         let is_evictable =
             |record: &&Record| self.policy == Policy::AllKeys || record.deadline().is_some();
         let spared = spared.into_iter().filter(is_evictable).map(|record| self.bytes_of(record));
-        self.policy == Policy::NoEviction || self.pinned_bytes() + spared.sum::<u64>() <= to
+        self.policy == Policy::NoEviction
+            || self.kept_bytes(self.young_allowance(), spared.sum()) <= to
     }
 
-    /// The next key to evict, skipping spared ones. If more than
-    /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go.
-    /// The key stays until [`Self::evict`] removes it.
-    pub(crate) fn victim(&mut self, spared: impl Fn(&Record) -> bool + Copy) -> Option<Record> {
+    /// The next key to evict, skipping spared ones and the young keys of this `allowance`. If more
+    /// than [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could
+    /// go. The key stays until [`Self::evict`] removes it.
+    pub(crate) fn victim(
+        &mut self,
+        allowance: u64,
+        spared: impl Fn(&Record) -> bool + Copy,
+    ) -> Option<Record> {
         let victim = match self.policy {
             Policy::NoEviction => return None,
             Policy::VolatileTtl => return self.by_deadline().find(|one| !spared(one)).cloned(),
-            Policy::Volatile => return self.victim_of_hand(true, spared),
-            Policy::AllKeys => self.victim_of_hand(false, spared)?,
+            Policy::Volatile => return self.victim_of_hand(true, allowance, spared),
+            Policy::AllKeys => self.victim_of_hand(false, allowance, spared)?,
         };
-        let Some((_, older)) = older_victim([(0, &*self)].into_iter(), 0, &victim, spared) else {
+        let alone = [(0, &*self)].into_iter();
+        let Some((_, older)) = older_victim(alone, 0, &victim, allowance, spared) else {
             return Some(victim);
         };
         self.hold_hand(&victim);
@@ -82,30 +100,39 @@ impl Keyspace {
         hash(&self.evictions.to_le_bytes()).checked_rem(self.evictable())
     }
 
+    /// The place of the `nth` evictable key, and then the others. These count only if all keys of
+    /// the first are young or spared.
+    fn places_from(&self, nth: u64) -> impl Iterator<Item = TreeGroup> + use<> {
+        let chosen = self.place_of_nth(nth, self.policy != Policy::AllKeys);
+        let all = self.places(self.scope());
+        let later = all.clone().filter(move |place| *place > chosen);
+        [chosen].into_iter().chain(later).chain(all.filter(move |place| *place < chosen))
+    }
+
     /// Moves the hands until one has passed a victim.
     fn victim_of_hand(
         &mut self,
         needs_deadline: bool,
+        allowance: u64,
         spared: impl Fn(&Record) -> bool + Copy,
     ) -> Option<Record> {
         let moves_both = !needs_deadline && self.feature_level >= ONE_QUEUE_LEVEL;
-        let victim = |trees: &mut Trees, most| {
-            let of_both = moves_both.then(|| trees.victim_of_both(spared)).flatten();
-            of_both.or_else(|| trees.victim(needs_deadline, spared, most))
+        let victim = |trees: &mut Trees, young, most| {
+            let of_both = moves_both.then(|| trees.victim_of_both(young, spared)).flatten();
+            of_both.or_else(|| trees.victim(needs_deadline, young, spared, most))
         };
         if !self.is_divided() {
-            return victim(&mut self.whole, MAX_SPARED);
+            let young = self.advance_youth(None, allowance)?;
+            return victim(&mut self.whole, young, MAX_SPARED);
         }
-        let nth = self.random_key_number()?;
-        let (chosen, all) = (self.place_of_nth(nth, needs_deadline), self.places(self.scope()));
-        // The others count only if all keys of the chosen one are spared.
-        let later = all.clone().filter(|place| *place > chosen);
-        [chosen].into_iter().chain(later).chain(all.filter(|place| *place < chosen)).find_map(
-            |place| {
-                let most = self.trees(place)?.most_spared();
-                self.edit(place, |trees| victim(trees, most))
-            },
-        )
+        if self.evictable_bytes() <= allowance {
+            return None;
+        }
+        self.places_from(self.random_key_number()?).find_map(|place| {
+            let most = self.trees(place)?.most_spared();
+            let young = self.advance_youth(place, allowance)?;
+            self.edit(place, |trees| victim(trees, young, most))
+        })
     }
 
     /// The keys with the nearest deadlines that have this many bytes together, without spared ones.

@@ -4,6 +4,8 @@
 //! A mark is a counter from 0 to 3. A leaf stores the marks in two words, one with the low bits and
 //! one with the high bits. So a sweep can check and lower the marks of a whole leaf at once.
 
+use std::ops::Range as Span;
+
 use super::{
     GROWTH, LEAF_MAX, Record, append, reserve_one,
     tree::{Leaf, Node, Range, Tree},
@@ -135,35 +137,54 @@ impl OrderQueue {
         self.0.iter().map(|(leaf, at)| (&leaf.records[at], leaf.mark(at)))
     }
 
+    /// Whether a record has an order below `end`.
+    pub(crate) fn has_any_before(&self, end: u64) -> bool {
+        self.onwards(0).next().is_some_and(|first| first.order() < end)
+    }
+
+    /// The first record from order `from` on. Wraps around before the order `end`.
+    pub(crate) fn next_in_ring(&self, from: u64, end: u64) -> Option<&Record> {
+        let first = |from| self.onwards(from).next().filter(|record| record.order() < end);
+        first(from).or_else(|| first(0))
+    }
+
     /// The first record without a mark among the `most` records from order `from` on. Wraps around
-    /// at the end, and changes nothing.
-    pub(crate) fn next_unmarked(&self, mut from: u64, mut most: usize) -> Option<&Record> {
-        most = most.min(self.len());
+    /// before the order `end`, and changes nothing.
+    pub(crate) fn next_unmarked(
+        &self,
+        mut from: u64,
+        end: u64,
+        mut most: usize,
+    ) -> Option<&Record> {
+        most = if self.has_any_before(end) { most.min(self.len()) } else { 0 };
         while most > 0 {
-            let (leaf, next) = self.0.leaf_and_next(from);
-            let start = leaf.find(from).unwrap_or_else(|at| at);
-            let end = leaf.records.len().min(start + most);
+            let (leaf, Span { start, end }, next) = self.0.stretch(from, end, most);
             let unmarked = below(end) & !below(start) & !(leaf.low | leaf.high);
             if unmarked != 0 {
                 return leaf.records.get(unmarked.trailing_zeros() as usize);
             }
-            (from, most) = (next.unwrap_or(0), most - (end - start));
+            (from, most) = (next, most - (end - start));
         }
         None
     }
 
     /// Moves SIEVE's hand and returns the next victim, which stays in the queue.
     ///
-    /// The hand starts at order `from` and wraps around at the end. It lowers the mark of each
-    /// record that it passes by one and stops at the first record with mark 0. After 64 times
-    /// `max_chunks` records, it returns the next record whatever its mark. Returns `None` if the
-    /// queue is empty.
-    pub(crate) fn sweep(&mut self, from: u64, max_chunks: usize) -> Option<(u64, Record)> {
-        let hand = match self.sweep_within(from, max_chunks.saturating_mul(CHUNK)) {
+    /// The hand starts at order `from` and wraps around before the order `end`. It lowers the mark
+    /// of each record that it passes by one and stops at the first record with mark 0. After 64
+    /// times `max_chunks` records, it returns the next record whatever its mark. Returns `None` if
+    /// no record is before `end`.
+    pub(crate) fn sweep(
+        &mut self,
+        from: u64,
+        end: u64,
+        max_chunks: usize,
+    ) -> Option<(u64, Record)> {
+        let hand = match self.sweep_within(from, end, max_chunks.saturating_mul(CHUNK)) {
             Ok(victim) => return Some((victim.order(), victim)),
             Err(hand) => hand,
         };
-        let next = self.onwards(hand).next().or_else(|| self.onwards(0).next())?;
+        let next = self.next_in_ring(hand, end)?;
         Some((next.order(), next.clone()))
     }
 
@@ -171,14 +192,21 @@ impl OrderQueue {
     ///
     /// # Errors
     /// The place of the hand, if all of them had a mark.
-    pub(crate) fn sweep_within(&mut self, mut hand: u64, mut limit: usize) -> Result<Record, u64> {
-        while limit > 0 && self.len() > 0 {
-            let (leaf, next) = self.0.leaf_and_next(hand);
-            let start = leaf.find(hand).unwrap_or_else(|at| at);
+    pub(crate) fn sweep_within(
+        &mut self,
+        mut hand: u64,
+        end: u64,
+        mut limit: usize,
+    ) -> Result<Record, u64> {
+        if !self.has_any_before(end) {
+            return Err(hand);
+        }
+        while limit > 0 {
+            let (leaf, Span { start, end }, next) = self.0.stretch(hand, end, limit);
             // Bit masks over the leaf: `window` has the records from the hand on that the limit
             // covers, `candidates` those without a mark, and `passed` those before the first
             // candidate.
-            let window = below(leaf.records.len().min(start.saturating_add(limit))) & !below(start);
+            let window = below(end) & !below(start);
             let marked = leaf.low | leaf.high;
             let candidates = window & !marked;
             let passed = window & below(candidates.trailing_zeros() as usize);
@@ -198,7 +226,7 @@ impl OrderQueue {
             // The last place is replicated state, so it must not depend on the bounds of leaves.
             hand = match limit {
                 0 => self.0.leaf(hand).order(start + passed - 1) + 1,
-                _ => next.unwrap_or(0),
+                _ => next,
             };
         }
         Err(hand)
@@ -219,6 +247,15 @@ impl OrderQueue {
 }
 
 impl Tree<OrderLeaf> {
+    /// The leaf of the order `from`, the indexes of up to `most` of its records from there and
+    /// before the order `end`, and the order at which a hand continues after this leaf.
+    fn stretch(&self, from: u64, end: u64, most: usize) -> (&OrderLeaf, Span<usize>, u64) {
+        let (leaf, next) = self.leaf_and_next(from);
+        let [start, stop] = [from, end].map(|order| leaf.find(order).unwrap_or_else(|at| at));
+        let stop = stop.clamp(start, start.saturating_add(most));
+        (leaf, start..stop, next.filter(|next| *next < end).unwrap_or(0))
+    }
+
     /// The leaf for an order, and the lowest order of the next leaf.
     fn leaf_and_next(&self, order: u64) -> (&OrderLeaf, Option<u64>) {
         let mut next = None;

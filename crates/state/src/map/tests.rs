@@ -321,7 +321,7 @@ mod orders {
         Replace(u64),
         Remove(u64, u64),
         Mark(u64, u64, u8),
-        Sweep(u64, usize),
+        Sweep(u64, u64, usize),
         /// Evicts this many records, as a keyspace above its cap does.
         Evict(usize),
         Freeze,
@@ -338,7 +338,10 @@ mod orders {
             1 => (order(), 1..700_u64).prop_map(|(order, run)| Step::Remove(order, run)),
             6 => (order(), 1..400_u64, 0..4_u8)
                 .prop_map(|(order, run, mark)| Step::Mark(order, run, mark)),
-            6 => (order(), 0..12_usize).prop_map(|(from, chunks)| Step::Sweep(from, chunks)),
+            6 => (order(), 0..12_usize)
+                .prop_map(|(from, chunks)| Step::Sweep(from, u64::MAX, chunks)),
+            6 => (order(), order(), 0..12_usize)
+                .prop_map(|(from, end, chunks)| Step::Sweep(from, end, chunks)),
             2 => (1..100_usize).prop_map(Step::Evict),
             2 => Just(Step::Freeze),
         ];
@@ -346,12 +349,9 @@ mod orders {
     }
 
     /// The expected sweep, one record at a time.
-    fn sweep(model: &mut Model, from: u64, chunks: usize) -> Option<(u64, Record)> {
-        if model.is_empty() {
-            return None;
-        }
-        let orders: Vec<u64> =
-            model.range(from..).chain(model.range(..from)).map(|(order, _)| *order).collect();
+    fn sweep(model: &mut Model, from: u64, end: u64, chunks: usize) -> Option<(u64, Record)> {
+        let orders = model.range(from..).chain(model.range(..from)).map(|(order, _)| *order);
+        let orders: Vec<u64> = orders.filter(|order| *order < end).collect();
         for (passed, order) in orders.iter().cycle().enumerate() {
             let (record, mark) = model.get_mut(order).unwrap();
             if *mark == 0 || passed >= chunks * CHUNK {
@@ -359,7 +359,7 @@ mod orders {
             }
             *mark -= 1;
         }
-        unreachable!("the loop has no end")
+        None
     }
 
     proptest! {
@@ -404,12 +404,13 @@ mod orders {
                         let known = model.get_mut(&order).map(|(_, here)| *here = mark).is_some();
                         prop_assert_eq!(queue.set_mark(order, mark), known);
                     },
-                    Step::Sweep(from, chunks) => {
-                        prop_assert_eq!(queue.sweep(from, chunks), sweep(&mut model, from, chunks));
+                    Step::Sweep(from, end, chunks) => {
+                        let expected = sweep(&mut model, from, end, chunks);
+                        prop_assert_eq!(queue.sweep(from, end, chunks), expected);
                     }
                     Step::Evict(count) => for _ in 0..count {
-                        let victim = queue.sweep(hand, 4);
-                        prop_assert_eq!(&victim, &sweep(&mut model, hand, 4));
+                        let victim = queue.sweep(hand, u64::MAX, 4);
+                        prop_assert_eq!(&victim, &sweep(&mut model, hand, u64::MAX, 4));
                         let Some((order, _)) = victim else { break };
                         hand = order;
                         prop_assert_eq!(queue.remove(order), model.remove(&order));
@@ -435,7 +436,7 @@ mod orders {
         #[test]
         fn a_rebuilt_queue_finds_the_same_victims(
             marks in prop::collection::vec(prop::option::of(0..4_u8), 1..2000),
-            sweeps in prop::collection::vec((0..2000_u64, 0..6_usize), 1..40),
+            sweeps in prop::collection::vec((0..2000_u64, 0..3000_u64, 0..6_usize), 1..40),
         ) {
             let mut lived = OrderQueue::default();
             for order in 0..marks.len() as u64 {
@@ -451,8 +452,8 @@ mod orders {
             for (record, mark) in lived.iter() {
                 rebuilt.insert(record.clone(), mark);
             }
-            for (from, chunks) in sweeps {
-                prop_assert_eq!(lived.sweep(from, chunks), rebuilt.sweep(from, chunks));
+            for (from, end, chunks) in sweeps {
+                prop_assert_eq!(lived.sweep(from, end, chunks), rebuilt.sweep(from, end, chunks));
                 prop_assert!(lived.iter().eq(rebuilt.iter()));
             }
         }

@@ -13,7 +13,7 @@ use crate::{
     error::{Rejection, Result},
     eviction::{EVICTION_SLICE, group::Demand},
     hash_of_key,
-    keyspace::Standing,
+    keyspace::{Standing, youth::YOUTH_LEVEL},
     map::Record,
 };
 
@@ -51,6 +51,10 @@ impl<'a> Alone<'a> for row::Evict<'a> {
         let is_served = machine.visible(id).is_some_and(|all| all.standing == Standing::Served);
         let Some(fill) = machine.fill(id).filter(|_| is_served) else { return Ok(Outcome::Done) };
         let (goal, before) = (fill.cap.saturating_sub(*self.free), machine.revision);
+        // Other writes have come since the plan, and the large write no longer fits.
+        if goal < fill.kept && machine.feature_level >= YOUTH_LEVEL {
+            return Ok(Outcome::Done);
+        }
         let is_spared = |record: &Record| {
             self.spared.binary_search(&(hash_of_key(id, record.key()) as u32)).is_ok()
         };
