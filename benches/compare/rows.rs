@@ -352,6 +352,7 @@ pub(crate) fn workload(kind: WorkloadKind) -> Workload {
         value_bytes: VALUE_BYTES,
         mode: Mode::Unary,
         exactly_once: false,
+        sets_ttl: false,
         seed: 1,
     }
 }

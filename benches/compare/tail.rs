@@ -98,9 +98,13 @@ pub(crate) async fn measure(
 async fn limit_memory(running: &Running, programs: &Programs, bytes: u64) -> Result<()> {
     let bytes = bytes.to_string();
     if running.system != System::Valkey {
-        let words = ["limits", "set", "--max-memory", &bytes, "--endpoints", &running.client(0)];
-        let done = Process::new(&programs.larder).env_clear().args(words).output()?;
-        ensure!(done.status.success(), "limits set: {}", String::from_utf8_lossy(&done.stderr));
+        let limit = format!("limits set --max-memory {bytes}");
+        for line in [&limit, "keyspace set default --policy allkeys"] {
+            let mut larder = Process::new(&programs.larder);
+            larder.env_clear().args(line.split(' ')).args(["--endpoints", &running.client(0)]);
+            let done = larder.output()?;
+            ensure!(done.status.success(), "{line}: {}", String::from_utf8_lossy(&done.stderr));
+        }
         return Ok(());
     }
     for node in 0..running.nodes.len() {

@@ -61,6 +61,9 @@ def keys_when_full(command: list[str], write: list[str]) -> int:
     ):
         try:
             wait_for(command[0], lambda: call("redis-cli", "dbsize").strip() == "0")
+            if command[0] == LARDER:
+                policy = ["keyspace", "set", "default", "--policy", "allkeys"]
+                subprocess.run([LARDER, *policy, "--endpoints", address(0)], env=ENV, check=True)
             for _ in range(MAX_ROUNDS):
                 try:
                     call("redis-benchmark", *LOAD, *write)

@@ -10,7 +10,7 @@ import (
 
 // LoadOptions holds the settings of [Client.GetOrLoad].
 type LoadOptions struct {
-	// TTL is that of a loaded value. With 0, the value never expires.
+	// TTL is that of a loaded value. With 0, it is 30 days.
 	TTL time.Duration
 	// Lease is how long other callers wait for a loader whose process has died. The client renews
 	// the lease until the loader has run for 10 leases. The default is 10 s.

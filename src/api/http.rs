@@ -259,6 +259,7 @@ fn keyspaces(deps: &Deps) -> Vec<KeyspaceSample> {
             bytes: keyspace.bytes,
             cap_bytes: keyspace.effective_cap,
             evicts: keyspace.policy != Policy::NoEviction,
+            unevictable_ratio: deps.cluster.unevictable_ratio(keyspace.id),
             evictions: keyspace.evictions,
             queue_evictions: deps.cluster.queue_evictions(keyspace.id),
             expirations: keyspace.expirations,

@@ -38,5 +38,5 @@ pub use load::{Load, Workload, content};
 pub use node::{Exit, Node, copy_dir, full_pipe, larder, only, said, signal, without_settings};
 pub use paths::{released, repository};
 pub use redis::Redis;
-pub use rpc::{Failure, Rpc, set_default_token, timed, with_token, within};
+pub use rpc::{Failure, Rpc, allkeys, set_default_token, timed, with_token, within};
 pub use wait::{assert_in_time, converges, eventually, timed_out};

@@ -133,6 +133,11 @@ impl Rpc {
         Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
     }
 
+    /// Lets "default" and the numbered databases evict keys without a TTL, too.
+    pub async fn evict_any_key(&self) {
+        self.call(allkeys()).await.unwrap();
+    }
+
     /// Sets a key without a condition. Returns the new version.
     pub async fn set(
         &self,
@@ -274,4 +279,10 @@ pub fn with_token<T>(token: &str, mut request: Request<T>) -> Request<T> {
 /// Gives all later requests of this process a token. Only for a test that has its own process.
 pub fn set_default_token(token: &str) {
     DEFAULT_TOKEN.set(token.to_owned()).unwrap();
+}
+
+/// The request that gives "default" the policy `allkeys`.
+pub fn allkeys() -> pb::SetKeyspaceRequest {
+    let (name, policy) = ("default".into(), pb::Policy::AllKeys.into());
+    pb::SetKeyspaceRequest { name, policy, ..Default::default() }
 }

@@ -46,6 +46,7 @@ fn workload(kind: WorkloadKind) -> Workload {
         value_bytes: 100,
         mode: Mode::Unary,
         exactly_once: false,
+        sets_ttl: false,
         seed: 7,
     }
 }

@@ -1406,7 +1406,7 @@ async fn a_key_that_the_cluster_refuses_is_named_and_stops_no_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_load_says_that_the_keyspace_has_evicted_keys() {
     let bed = Bed::new(1).await;
-    bed.ok(&["keyspace", "create", "small", "--max-memory", "1MiB"]);
+    bed.ok(&["keyspace", "create", "small", "--max-memory", "1MiB", "--policy", "allkeys"]);
     let line = |key| format!("{}\n", json!({ "key": key, "value": "x".repeat(300_000) }));
     let input = ["a", "b", "c", "d", "e"].map(line).concat();
     let output = bed.feed(&["load", "-", "--keyspace", "small"], input.as_bytes());

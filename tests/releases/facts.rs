@@ -102,7 +102,7 @@ pub async fn of_node(node: &Node) -> Vec<String> {
     ];
     let (_, metrics) = node.http("/metrics").await.unwrap();
     // Reads and evicted queues are not stored, and releases have no metric of the policy.
-    let ignored = ["hits", "misses", "queue_evictions", "evicts"];
+    let ignored = ["hits", "misses", "queue_evictions", "evicts", "unevictable_ratio"];
     let ignored = ignored.map(|name| format!("larder_keyspace_{name}"));
     let counts = metrics.lines().filter(|line| {
         line.starts_with("larder_keyspace_") && !ignored.iter().any(|name| line.starts_with(name))

@@ -6,6 +6,7 @@
 //! compare. `tests/releases/add` adds a release.
 
 mod content;
+mod eviction;
 mod facts;
 mod level_gate;
 mod mixed;

@@ -131,28 +131,15 @@
     runbook_url: {{ print $runbook "#larderrediserrors" | quote }}
     summary: More than 5 % of the Redis commands fail
     description: larder_redis_failures_total shows the codes.
-{{- /* The numbered databases that share the max memory of `default` each report as their max memory
-       what the others leave. So they have the same free memory as `default`, which tells them from
-       created keyspaces, and their bytes count for `default`. */}}
-{{- $default := printf `{keyspace="default",%s}` $pods }}
-{{- $numbered := printf `{keyspace=~"[1-9]|1[0-5]",%s}` $pods }}
-{{- $free := "(larder_keyspace_cap_bytes%[1]s - larder_keyspace_bytes%[1]s)" }}
-{{- $sharing := printf "%s == ignoring (keyspace) group_left () %s" (printf $free $numbered) (printf $free $default) }}
-{{- $plusShared := printf "+ ignoring (keyspace) group_left () sum without (keyspace) (larder_keyspace_bytes%s and %s)" $numbered $sharing }}
 - alert: LarderKeyspaceFillsUp
-  expr: >-
-    max by (keyspace) ((
-    (larder_keyspace_bytes{{ $default }} {{ $plusShared }})
-    / ((larder_keyspace_cap_bytes{{ $default }} > 0) {{ $plusShared }})
-    or larder_keyspace_bytes{{ printf "{%s}" $pods }} / (larder_keyspace_cap_bytes{{ printf "{%s}" $pods }} > 0)
-    ) and larder_keyspace_evicts{{ printf "{%s}" $pods }} == 0) > 0.85
+  expr: max by (keyspace) (larder_keyspace_unevictable_ratio{{ printf "{%s}" $pods }}) >= 0.8
   for: {{ $long }}s
   labels:
     severity: warning{{ $label }}
   annotations:
     runbook_url: {{ print $runbook "#larderkeyspacefillsup" | quote }}
-    summary: '{{ `Keyspace {{ $labels.keyspace }} has less than 15 % of its max memory left` }}'
-    description: Its policy is noeviction, so it refuses writes once it is full.
+    summary: '{{ `Keys that cannot be evicted take 80 % of the max memory of keyspace {{ $labels.keyspace }}` }}'
+    description: The keyspace refuses writes once it is full. Give keys a TTL, add memory, or choose the policy allkeys.
 - alert: LarderQueuesEvicted
   expr: max by (keyspace) (increase(larder_keyspace_queue_evictions_total{{ printf "{%s}" $pods }}[{{ mul 6 $window }}s])) > 0
   for: {{ $short }}s

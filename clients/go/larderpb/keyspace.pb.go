@@ -90,6 +90,7 @@ type Keyspace struct {
 	Misses            uint64                 `protobuf:"varint,10,opt,name=misses,proto3" json:"misses,omitempty"`
 	Shard             uint32                 `protobuf:"varint,11,opt,name=shard,proto3" json:"shard,omitempty"`
 	Spread            bool                   `protobuf:"varint,12,opt,name=spread,proto3" json:"spread,omitempty"`
+	ExpiringKeys      *uint64                `protobuf:"varint,13,opt,name=expiring_keys,json=expiringKeys,proto3,oneof" json:"expiring_keys,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -206,6 +207,13 @@ func (x *Keyspace) GetSpread() bool {
 		return x.Spread
 	}
 	return false
+}
+
+func (x *Keyspace) GetExpiringKeys() uint64 {
+	if x != nil && x.ExpiringKeys != nil {
+		return *x.ExpiringKeys
+	}
+	return 0
 }
 
 type CreateKeyspaceRequest struct {
@@ -1280,7 +1288,7 @@ var File_larder_v1_keyspace_proto protoreflect.FileDescriptor
 
 const file_larder_v1_keyspace_proto_rawDesc = "" +
 	"\n" +
-	"\x18larder/v1/keyspace.proto\x12\tlarder.v1\x1a\x15larder/v1/cache.proto\"\xda\x02\n" +
+	"\x18larder/v1/keyspace.proto\x12\tlarder.v1\x1a\x15larder/v1/cache.proto\"\x96\x03\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tcap_bytes\x18\x02 \x01(\x04R\bcapBytes\x12.\n" +
@@ -1294,7 +1302,9 @@ const file_larder_v1_keyspace_proto_rawDesc = "" +
 	"\x06misses\x18\n" +
 	" \x01(\x04R\x06misses\x12\x14\n" +
 	"\x05shard\x18\v \x01(\rR\x05shard\x12\x16\n" +
-	"\x06spread\x18\f \x01(\bR\x06spread\"\x89\x01\n" +
+	"\x06spread\x18\f \x01(\bR\x06spread\x12(\n" +
+	"\rexpiring_keys\x18\r \x01(\x04H\x00R\fexpiringKeys\x88\x01\x01B\x10\n" +
+	"\x0e_expiring_keys\"\x89\x01\n" +
 	"\x15CreateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tcap_bytes\x18\x02 \x01(\x04R\bcapBytes\x12)\n" +
@@ -1470,6 +1480,7 @@ func file_larder_v1_keyspace_proto_init() {
 		return
 	}
 	file_larder_v1_cache_proto_init()
+	file_larder_v1_keyspace_proto_msgTypes[0].OneofWrappers = []any{}
 	file_larder_v1_keyspace_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -297,7 +297,8 @@ pub mod condition {
         /// The key must have exactly this version (1 or more).
         #[prost(uint64, tag = "3")]
         IfVersion(u64),
-        /// The token from a Get with `fill`. NOT_HELD if it has ended or was used.
+        /// The token from a Get with `fill`. NOT_HELD if it has ended or was used. A value without
+        /// `ttl_ms` or `keep_ttl` gets a TTL of 30 days.
         #[prost(uint64, tag = "4")]
         FillToken(u64),
     }
@@ -638,7 +639,8 @@ pub struct SetRequest {
     /// Return the previous value. Fails with WRONG_TYPE if it is a hash.
     #[prost(bool, tag = "5")]
     pub return_previous: bool,
-    /// The TTL, at least 1 ms. Absent: the key does not expire, even if it had a TTL before.
+    /// The TTL, at least 1 ms. Absent: the key does not expire, even if it had a TTL before, unless
+    /// the condition is a `fill_token`.
     #[prost(int64, optional, tag = "6")]
     pub ttl_ms: ::core::option::Option<i64>,
     /// Keep the key's current deadline. A new key does not expire. Excludes ttl_ms.
@@ -3712,6 +3714,9 @@ pub struct Keyspace {
     /// numbers are sums over the shards.
     #[prost(bool, tag = "12")]
     pub spread: bool,
+    /// How many of the keys have a TTL. Absent before release 0.8.
+    #[prost(uint64, optional, tag = "13")]
+    pub expiring_keys: ::core::option::Option<u64>,
 }
 impl ::prost::Name for Keyspace {
     const NAME: &'static str = "Keyspace";
@@ -3731,7 +3736,7 @@ pub struct CreateKeyspaceRequest {
     /// In bytes. 0: none, which is allowed only while there is no cap on all keyspaces.
     #[prost(uint64, tag = "2")]
     pub cap_bytes: u64,
-    /// Unspecified: ALL_KEYS, but a numbered database keeps the policy that it has from "default".
+    /// Unspecified: VOLATILE, but a numbered database keeps the policy that it has from "default".
     #[prost(enumeration = "Policy", tag = "3")]
     pub policy: i32,
     /// The shard on which it begins: see shard.proto.

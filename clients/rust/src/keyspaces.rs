@@ -13,8 +13,8 @@ use crate::proto::v1 as pb;
 pub struct KeyspaceOptions {
     /// The cap in bytes. 0 means none, which requires that there is no total cap.
     pub cap_bytes: u64,
-    /// What to do at the cap. The default evicts all keys, also in a numbered database that had
-    /// another policy.
+    /// What to do at the cap. The default evicts keys with a TTL, also in a numbered database that
+    /// had another policy.
     pub policy: Policy,
 }
 
@@ -43,7 +43,9 @@ pub struct Keyspace {
     pub policy: Option<Policy>,
     /// Number of keys.
     pub keys: u64,
-    /// Their counted bytes.
+    /// How many of them have a TTL; `None` from a node before release 0.8.
+    pub expiring_keys: Option<u64>,
+    /// The counted bytes of all keys.
     pub bytes: u64,
     /// Number of evicted keys.
     pub evictions: u64,
@@ -247,6 +249,7 @@ impl From<pb::Keyspace> for Keyspace {
             bytes: keyspace.bytes,
             evictions: keyspace.evictions,
             expirations: keyspace.expirations,
+            expiring_keys: keyspace.expiring_keys,
             hits: keyspace.hits,
             misses: keyspace.misses,
             shard: keyspace.shard,

@@ -7,6 +7,10 @@ use std::fmt;
 
 pub use larder_terms::NodeRef;
 
+/// What to do about a full keyspace.
+pub const FULL_KEYSPACE_ADVICE: &str = "give keys a TTL or delete some, raise the max memory, or \
+    let the keyspace evict any key with `larder keyspace set NAME --policy allkeys`";
+
 /// Why the state rejected a command. The state is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
@@ -54,8 +58,7 @@ pub enum Rejection {
     /// The keyspace is at its cap, and its policy could not evict enough.
     #[error(
         "the write needs {needed} bytes, but the keyspace is at its max memory of {cap} and its \
-         policy cannot evict enough; delete keys, choose another eviction policy, or raise the max \
-         memory"
+         policy cannot evict enough; {FULL_KEYSPACE_ADVICE}"
     )]
     NoRoom {
         /// The counted size of the entry, in bytes.

@@ -105,9 +105,9 @@ pub enum Policy {
     /// Refuse the write.
     NoEviction,
     /// Evict the least used keys.
-    #[default]
     AllKeys,
-    /// Evict the least used keys among those with a time to live.
+    /// Evict the least used keys among those with a time to live, but never the newest of them.
+    #[default]
     Volatile,
     /// Evict the keys with the nearest deadline.
     VolatileTtl,

@@ -309,6 +309,8 @@ struct KeyspaceJson {
     queue_evictions: u64,
     /// Whether a write fails when the keyspace is full.
     refuses: bool,
+    /// The share of the max memory on this shard in keys that the policy cannot evict.
+    unevictable_ratio: f64,
     /// On all members, each since its start.
     hits: u64,
     misses: u64,
@@ -363,6 +365,7 @@ fn keyspace_json(
         cap_bytes: keyspace.effective_cap,
         evictions: keyspace.evictions,
         queue_evictions: cluster.queue_evictions(keyspace.id),
+        unevictable_ratio: cluster.unevictable_ratio(keyspace.id),
         refuses: keyspace.policy == Policy::NoEviction,
         hits,
         misses,

@@ -86,6 +86,7 @@ def beside_another_keyspace(nodes: Nodes) -> None:
 
 def evictions_in_slices(nodes: Nodes) -> None:
     client = connect(nodes, leader(nodes))
+    larder(nodes, "keyspace", "set", "default", "--policy", "allkeys")
     larder(nodes, "limits", "set", "--max-memory", "9MiB")
     for first in range(0, 100_000, 10_000):
         client.eval(FILL, 0, first)

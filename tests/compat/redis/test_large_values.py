@@ -157,6 +157,7 @@ def many_writes(nodes: Nodes, number: int) -> bool:
 
 def full_nodes(nodes: Nodes) -> None:
     """Clients of all nodes swap large values in a full cache, and a node then loads a snapshot."""
+    larder(nodes, "keyspace", "set", "default", "--policy", "allkeys")
 
     def swap(number: int) -> None:
         client = connect(nodes, number % 3)

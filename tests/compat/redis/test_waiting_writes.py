@@ -11,7 +11,7 @@ import pytest
 from harness.nodes import Nodes
 from harness.service import leader
 from harness.timeouts import converges
-from test_large_values import LIMIT, VALUE, connect
+from test_large_values import LIMIT, VALUE, connect, larder
 
 pytestmark = [pytest.mark.lane("redis", "others"), pytest.mark.idle, pytest.mark.optimized]
 
@@ -28,6 +28,7 @@ WRITES: dict[str, Write] = {
 
 
 def fill(nodes: Nodes) -> None:
+    larder(nodes, "keyspace", "set", "default", "--policy", "allkeys")
     client = connect(nodes, leader(nodes))
     for first in range(0, 10 * MEMORY_MIB, 64):
         many = client.pipeline(transaction=False)

@@ -32,9 +32,7 @@ DISK_FULL = 'larder_requests_total{method="Set",code="RESOURCE_EXHAUSTED",' + NO
 CAP_REACHED = 'larder_limit_refusals_total{limit="cap_bytes",' + NODE
 COMMANDS = "larder_redis_commands_total{" + NODE
 NO_QUORUM = 'larder_redis_failures_total{code="MASTERDOWN",' + NODE
-USED = 'larder_keyspace_bytes{keyspace="jobs",' + NODE
-MAX_MEMORY = 'larder_keyspace_cap_bytes{keyspace="jobs",' + NODE
-EVICTS = 'larder_keyspace_evicts{keyspace="jobs",' + NODE
+UNEVICTABLE = 'larder_keyspace_unevictable_ratio{keyspace="jobs",' + NODE
 QUEUES = 'larder_keyspace_queue_evictions_total{keyspace="jobs",' + NODE
 STRANGER = 'larder_peer_refused_total{reason="CLUSTER_MISMATCH",' + NODE
 DAYS_LEFT = "larder_certificate_days_left{" + NODE
@@ -57,19 +55,6 @@ def each(series, values, nodes=(0, 1, 2)):
     return {series % node: values for node in nodes}
 
 
-def noeviction(shared, created=None):
-    """Keyspaces of node 0: the bytes of those that share a max memory of 1,000, and the bytes and
-    the max memory of created ones. Each of the former reports what the others leave.
-    """
-    free = 1000 - sum(shared.values())
-    sizes = {name: (used, used + free) for name, used in shared.items()} | (created or {})
-    return {
-        series.replace("jobs", name) % 0: f"{value}x60"
-        for name, size in sizes.items()
-        for series, value in zip((USED, MAX_MEMORY, EVICTS), (*size, 0))
-    }
-
-
 HEALTHY = {
     **each(UP, "1x60"),
     **each(LEADER, "1x60", [0]),
@@ -81,9 +66,7 @@ HEALTHY = {
     **each(FAILED, "0x60"),
     **each(CAP_REACHED, "0x60"),
     **each(COMMANDS, "0+600x60"),
-    **each(USED, "90x60"),
-    **each(MAX_MEMORY, "100x60"),
-    **each(EVICTS, "1x60"),
+    **each(UNEVICTABLE, "0.79x60"),
     **each(DAYS_LEFT, "365x60"),
     **each(FAST_SYNCS, "0+600x60"),
     **each(SLOW_SYNCS, "0+600x60"),
@@ -167,24 +150,8 @@ CASES = {
     "few requests fail": (each(FAILED, "0x20 0+6x40"), []),
     "many Redis commands fail": (each(NO_QUORUM, "0x20 0+60x40"), ["LarderRedisErrors"]),
     "few Redis commands fail": (each(NO_QUORUM, "0x20 0+6x40"), []),
-    "a noeviction keyspace fills up": (each(EVICTS, "0x60"), ["LarderKeyspaceFillsUp"]),
-    "a noeviction keyspace has room": (each(EVICTS, "0x60") | each(USED, "80x60"), []),
-    "a noeviction keyspace has no limit": (each(EVICTS, "0x60") | each(MAX_MEMORY, "0x60"), []),
-    "four databases fill their shared memory": (
-        noeviction(dict.fromkeys(["default", "1", "2", "15"], 215)),
-        ["LarderKeyspaceFillsUp"],
-    ),
-    "only numbered databases fill it": (
-        noeviction({"default": 0, "1": 430, "2": 430}),
-        ["LarderKeyspaceFillsUp"],
-    ),
-    "`default` fills it alone": (noeviction({"default": 860}), ["LarderKeyspaceFillsUp"]),
-    "four databases have room, beside a created one": (
-        noeviction(dict.fromkeys(["default", "1", "2", "15"], 210), {"3": (4000, 5000)}),
-        [],
-    ),
-    "a created database fills up": (
-        noeviction({"default": 10, "1": 10}, {"3": (86, 100)}),
+    "keys that cannot be evicted fill a keyspace on one shard": (
+        each(UNEVICTABLE, "0.8x60", [0]),
         ["LarderKeyspaceFillsUp"],
     ),
     "one queue is evicted": (each(QUEUES, "0x20 1x40"), ["LarderQueuesEvicted"]),

@@ -132,6 +132,12 @@ def check_stories(page: Page) -> None:
     assert marks == [[49_258, "silent"], [50_000, "leadership_won"]], marks
 
 
+def check_unevictable(page: Page) -> None:
+    row = "keyspaceRow({ ...view.keyspaces[0], unevictable_ratio: %s }).textContent"
+    below, above = (page.browser.run(row % ratio) for ratio in (0.79, 0.8))
+    assert "cannot be evicted" not in below and "evicted take 80\u00a0%" in above, (below, above)
+
+
 def wait_for_load(page: Page, count: int) -> None:
     """Waits for so many more samples with requests."""
     busy = "plot.rows.filter((row) => row.reads + row.writes > 1).length"
@@ -195,6 +201,7 @@ def run(nodes: Nodes, home: Path, pictures: Path) -> None:
                 eventually("the page", lambda: browser.run(ready))
                 check_load(page, leader)
                 check_stories(page)
+                check_unevictable(page)
                 check_loss(nodes, page, leader)
                 wait_for_load(page, 2)
                 page.look("light", 1280)

@@ -27,7 +27,7 @@ START_SECONDS = 120
 
 
 class FullNode(Installation):
-    """A node with the default eviction policy."""
+    """A node that evicts any key."""
 
     #: Without a snapshot, a restart replays the entries of all cases.
     flags = ("--snapshot-log-bytes", "16Gi")
@@ -41,6 +41,7 @@ class FullNode(Installation):
         self.usage: dict[bytes, int] = {}
         #: So many of the first keys may have changed.
         self.used_keys = 0
+        self.command(self.owner, "keyspace", "set", "default", "--policy", "allkeys")
         self.connect()
 
     def connect(self) -> None:

@@ -183,6 +183,29 @@ def pending_entries(binary: str, home: Path) -> None:
         target.tool("set", "another", "key", "--keyspace", 2, code=1)
 
 
+def full_default_database(binary: str, home: Path) -> None:
+    """Under the default policy, consumers have taken jobs beyond the max memory."""
+    file = home / "default.backup"
+    # The last key of the backup is a stream that needs one request, or one that needs several.
+    for entries, length in (100, 900), (36_000, 1):
+        with Cluster(binary, home / f"source-{entries}") as source:
+            source.tool("limits", "set", "--max-memory", "8MiB")
+            client = source.connect()
+            client.call("XGROUP", "CREATE", "~", "g", 0, "MKSTREAM")
+            for _ in range(entries // 100):
+                client.pipeline([["XADD", "~", "*", "f", "x" * length]] * 100)
+            for size in 100_000, 1000:
+                jobs = [["SET", f"job:{size}:{n}", "x" * size] for n in range(120)]
+                assert isinstance(client.pipeline(jobs)[-1], ReplyError)
+            assert client.call("XREADGROUP", "GROUP", "g", "c", "COUNT", 100, "STREAMS", "~", ">")
+            assert source.keyspaces()["default"]["bytes"] > 8 * MIB
+            expected = source.keys()
+            source.tool("backup", file)
+        with Cluster(binary, home / f"target-{entries}") as target:
+            target.tool("restore", file)
+            assert_equal(expected, target.keys(), "restored")
+
+
 def expired_field(binary: str, home: Path) -> None:
     """A field of a hash that needs several requests expires between the backup and the restore."""
     file, count = home / "fields.backup", 5000
@@ -374,6 +397,7 @@ WITHIN_LARDER = [
     refused_keys,
     full_keyspace,
     pending_entries,
+    full_default_database,
     expired_field,
     policies,
     emptied_keyspace,

@@ -175,6 +175,7 @@ def unnoticed(binary: str, home: Path, server: str) -> None:
                 assert "was written" in target.tool("import", "--verify", redis.url, code=3).said
         target.tool("import", "--verify", redis.url)
         target.clear()
+        target.tool("keyspace", "set", "default", "--policy", "allkeys")
         target.tool("limits", "set", "--max-memory", "1MiB")
         assert exit_code(target, redis.url, "--evict") == 3
         assert "Larder has evicted" in (target.home / "said").read_text()

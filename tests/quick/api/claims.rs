@@ -87,6 +87,20 @@ async fn one_caller_fills_a_missing_key_and_the_others_wait() {
 }
 
 #[tokio::test]
+async fn a_loaded_value_without_a_ttl_expires_after_30_days() {
+    let server = Node::start().await;
+    let mut redis = super::redis::Client::new(&server).await;
+    for (key, ttl_ms, seconds) in [("a", None, 30 * 24 * 3600), ("b", Some(5000), 5)] {
+        let token = get(&server, fill(key, 0)).await.fill_token;
+        set(&server, key, token, ttl_ms).await.unwrap();
+        redis.ask(&format!("TTL {key}"), &format!(":{seconds}")).await;
+    }
+    set(&server, "a", 0, None).await.unwrap();
+    redis.ask("TTL a", ":-1").await;
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_caller_that_is_too_slow_loses_its_token_to_the_next() {
     let server = Node::start().await;
     let late = get(&server, fill("k", 0)).await.fill_token;

@@ -80,7 +80,7 @@ async fn a_keyspace_is_created_listed_changed_and_dropped() {
         (5000, 5000, pb::Policy::Volatile)
     );
     assert_eq!((b.keys, b.bytes), (1, 96 + 6));
-    assert_eq!((listed["a"].policy(), listed["a"].effective_cap_bytes), (pb::Policy::AllKeys, 0));
+    assert_eq!((listed["a"].policy(), listed["a"].effective_cap_bytes), (pb::Policy::Volatile, 0));
 
     let change = |name: &str, cap_bytes, policy: pb::Policy, evict| pb::SetKeyspaceRequest {
         name: name.into(),

@@ -291,7 +291,9 @@ async fn errors_do_not_invite_to_repeat_a_write() {
         (Error::ResourceExhausted("x".into()), "-TRYAGAIN x"),
         (
             Rejection::NoRoom { needed: 2, cap: 1 }.into(),
-            "-OOM command not allowed when used memory > 'maxmemory'.",
+            "-OOM command not allowed when used memory > 'maxmemory'. To make room, give keys a \
+             TTL or delete some, raise the max memory, or let the keyspace evict any key with \
+             `larder keyspace set NAME --policy allkeys`",
         ),
     ] {
         server.cache.script([Some(error)]);
@@ -786,7 +788,7 @@ async fn info_shows_the_selected_database_and_the_present_rate() {
     server.write(Command::new(create)).await;
     let mut client = Client::new(&server).await;
     client.send(&b"INCR a\r\n".repeat(5000)).await;
-    for (database, policy) in [("0", "allkeys-lru"), ("3", "noeviction")] {
+    for (database, policy) in [("0", "volatile-lru"), ("3", "noeviction")] {
         client.reply(&format!("SELECT {database}")).await;
         let expected = format!("*2\n$16\nmaxmemory-policy\n${}\n{policy}", policy.len());
         client.ask("CONFIG GET maxmemory-policy", &expected).await;

@@ -129,6 +129,7 @@ async fn with_an_ended_node(
         value_bytes: 0,
         mode: Mode::Unary,
         exactly_once: true,
+        sets_ttl: false,
         seed: 1,
     };
     let options = bench::Options {

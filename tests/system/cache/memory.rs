@@ -134,6 +134,7 @@ async fn the_cap_holds(leaders: u64, caps_between: u64) {
     let args =
         ["--memory-limit", &limit.to_string(), "--snapshot-log-bytes", "32Mi"].map(str::to_owned);
     let mut cluster = Cluster::start(&Options { args: args.to_vec(), ..Options::default() }).await;
+    cluster.client(0).evict_any_key().await;
     let at_start: Vec<u64> = cluster.nodes.iter().map(|node| node.resident_bytes()).collect();
     for ordinal in 0..3 {
         let limits = limits(&cluster.client(ordinal)).await;

@@ -191,7 +191,7 @@ async fn a_restore_keeps_what_is_there_unless_told_otherwise() {
     assert_eq!((&*value(&copy, "b:1").await, &*value(&copy, "a:1").await), ("old", ""));
     refused(&cluster, &["restore", text(&file), "--keyspace", "none"], &["\"none\"", "default"]);
     // A keyspace without room evicts nothing.
-    ok(&cluster, &["keyspace", "create", "tiny", "--max-memory", "250"]);
+    ok(&cluster, &["keyspace", "create", "tiny", "--max-memory", "250", "--policy", "allkeys"]);
     let tiny = ["restore", text(&file), "--keyspace", "default=tiny"];
     refused(&cluster, &tiny, &["\"tiny\" is full", "--evict", "run the same command"]);
     ok(&cluster, &[&tiny[..], &["--evict"]].concat());

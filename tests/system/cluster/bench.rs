@@ -135,4 +135,13 @@ async fn a_run_evicts_no_key_of_others_unless_it_is_told_to() {
     assert_eq!(run(0, "get mine").await.stdout, b"kept\n");
     let forced = run(0, &format!("{bench} --keys 2000 --evict")).await;
     assert!(!said(&forced).contains("nothing was written"), "{}", said(&forced));
+    // Under the default policy, the keys of a run that overflows must evict each other.
+    for (kind, protocol) in [(0, "grpc"), (3, "redis")] {
+        let writes = bench.replace("get", "mixed");
+        let line = format!("{writes} --protocol {protocol} --keys 2000 --evict --output json");
+        let report: serde_json::Value =
+            serde_json::from_slice(&run(kind, &line).await.stdout).unwrap();
+        assert!(report["servers"]["evictions"].as_u64() > Some(500), "{report}");
+    }
+    assert_eq!(run(0, "get mine").await.stdout, b"kept\n");
 }

@@ -117,6 +117,7 @@ pub async fn snapshots_scans_a_backup_and_an_install(smallest_bytes: usize) {
     let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
+    cluster.client(0).evict_any_key().await;
     let leader = cluster.leader().await;
     let (client, late) = (cluster.client(leader), (leader + 1) % 3);
     for value_bytes in [smallest_bytes, 2100, MIB as usize] {
@@ -201,6 +202,7 @@ pub async fn large_values_follow_scattered_small_ones() {
     let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
+    cluster.client(0).evict_any_key().await;
     let client = cluster.client(0);
     let small = leave_gaps(&client, usable(), usable() * 7 / 10).await;
     eventually("the gaps to go", PATIENCE, async || {
@@ -225,6 +227,7 @@ pub async fn a_replay_fills_its_gaps() {
     let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
+    cluster.client(0).evict_any_key().await;
     let usable = MemoryBudget::of(LIMIT).entries;
     let small = leave_gaps(&cluster.client(0), usable, usable * 8 / 10).await;
     assert_below(LIMIT, "gaps", cluster.nodes.iter_mut());
@@ -244,6 +247,7 @@ pub async fn the_size_of_values_changes_at_full_speed() {
     let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
+    cluster.client(0).evict_any_key().await;
     let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
     for bytes in [225_000, 1_000_000, 8 * MIB, 125_000, 8 * MIB, 1_000_000] {
         let last_bit = (8 * bytes - 1).to_string();
@@ -281,6 +285,7 @@ pub async fn huge_replies_and_clients_that_never_read() {
     let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
+    cluster.client(0).evict_any_key().await;
     for part in 0..280_u64 {
         let members: String =
             (part * 2000..(part + 1) * 2000).map(|n| format!(" {n} m{n}")).collect();

@@ -32,6 +32,7 @@ pub async fn it_fills_evicts_and_survives_snapshots(version: Version) {
     cluster.start_all();
     cluster.wait_ready().await;
     let client = cluster.client(0);
+    client.evict_any_key().await;
     let cap = MemoryBudget::of(LIMIT).entries;
     let limits =
         client.keyspaces().get_limits(timed(pb::GetLimitsRequest {})).await.unwrap().into_inner();

@@ -8,6 +8,7 @@ use crate::harness::{Cluster, Options, Redis, timed_out};
 pub(super) async fn full_node(memory_limit: &str, values: usize) -> Cluster {
     let options = Options { nodes: 1, ..Options::with("--memory-limit", memory_limit) };
     let cluster = Cluster::start(&options).await;
+    cluster.client(0).evict_any_key().await;
     let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
     for key in 0..values {
         redis.ask(&["SETRANGE", &key.to_string(), "224999", "x"]).await.unwrap();

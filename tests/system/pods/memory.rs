@@ -9,8 +9,8 @@ use larder::{
     error::Result,
     service::{Consistency, Ctx},
     state::{
-        Applied, Command, Condition, FEATURE_LEVEL, Found, LimitsInfo, Operation, Query, Ttl,
-        ValueType,
+        Applied, Command, Condition, FEATURE_LEVEL, Found, LimitsInfo, Operation, Policy, Query,
+        Ttl, ValueType,
     },
 };
 
@@ -129,6 +129,8 @@ async fn keys_read_only_on_followers_are_not_evicted() {
     for n in 0..100 {
         set(&fleet, leader, &name(n), 10_000, Ttl::Never).await.unwrap();
     }
+    let allkeys = Operation::SetKeyspace { cap: None, policy: Some(Policy::AllKeys), evict: false };
+    fleet.cache(leader).write(Command::new(allkeys), SOON_ENOUGH).await.unwrap();
     let cap = limits(&fleet, leader).await.bytes;
     let limit = Command::new(Operation::SetLimits { cap, evict: true });
     fleet.cache(leader).write(limit, SOON_ENOUGH).await.unwrap();

@@ -26,7 +26,7 @@ async fn reads_create_no_database_and_writes_do_through_any_shard() {
     let all = Installation::start(&[1, 1]).await;
     for shard in 0..2 {
         let reads = "GET key => nil\nDBSIZE => 0\nSCAN 0 => [0 []]\nDEL key => 0\nFLUSHDB => OK
-            CONFIG GET maxmemory-policy => [maxmemory-policy allkeys-lru]
+            CONFIG GET maxmemory-policy => [maxmemory-policy volatile-lru]
             SELECT 16 => -ERR DB index is out of range";
         Redis::at(&all, shard, 15).await.script(reads).await;
         assert_eq!(value(&all.at(shard), "15", "key").await.unwrap(), None);
@@ -129,6 +129,7 @@ async fn no_write_fails_or_is_lost_through_an_adoption() {
 async fn they_share_the_max_memory_until_a_keyspace_takes_its_own() {
     const MAX_MEMORY: u64 = 1 << 20;
     let all = Installation::start(&[3]).await;
+    all.at(0).evict_any_key().await;
     cli(all.node(0), &["limits", "set", "--max-memory", "1MiB"]).await;
     fill(&all.at(0), "default", 300).await;
     fill(&all.at(0), "1", 100).await;

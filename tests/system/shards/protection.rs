@@ -89,9 +89,9 @@ async fn a_database_keeps_its_policy_unless_its_creation_names_another() {
             assert_policy(&all, &name, pb::Policy::NoEviction).await;
         }
     }
-    for (name, flags) in [("15", " --policy allkeys"), ("16", ""), ("cache", "")] {
+    for (name, flags) in [("15", " --policy volatile"), ("16", ""), ("cache", "")] {
         notes(&all, 1, &format!("keyspace create {name}{flags}")).await;
-        assert_policy(&all, name, pb::Policy::AllKeys).await;
+        assert_policy(&all, name, pb::Policy::Volatile).await;
     }
 }
 

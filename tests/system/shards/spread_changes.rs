@@ -401,6 +401,7 @@ async fn tools_cover_all_shards(all: &Installation) -> String {
 
 /// Shard 0 has too little memory left for its keys, though all shards together have enough.
 async fn a_restore_evicts_on_no_shard(all: &Installation, backup: &str) {
+    all.at(0).evict_any_key().await;
     cli(all.node(0), &["limits", "set", "--max-memory", "5MiB"]).await;
     let cap_bytes = (5 << 20) - 320 * 1024;
     let large = pb::CreateKeyspaceRequest { name: "large".into(), cap_bytes, ..Default::default() };

@@ -366,6 +366,7 @@ async fn a_restore_spreads_what_was_spread_and_a_gather_evicts_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_cannot_fit_evicts_nothing() {
     let mut all = Installation::start(&[1, 1]).await;
+    all.at(0).evict_any_key().await;
     says(all.node(0), "limits set --max-memory 8MiB").await;
     says(all.node(0), "keyspace create large --max-memory 7MiB").await;
     all.spread("default").await;

@@ -16,7 +16,7 @@ use super::{
     Target,
     leader::{self, LeaderFinder, Tracker},
     session::{Session, Write},
-    workload::{CACHE_TTL_MS, LOCK_TTL_MS, WINDOW_MS},
+    workload::{CACHE_TTL_MS, LOCK_TTL_MS, SET_TTL_MS, WINDOW_MS},
 };
 use crate::{
     client::{ClientKeys, Endpoint},
@@ -199,8 +199,8 @@ impl Messages {
                 Wire::Set(SetRequest { keyspace, key, value, ..Default::default() })
             }
             Operation::Get { key } => Wire::Get(GetRequest { keyspace, key, ..Default::default() }),
-            Operation::Other(Other::Fill, key, value) => {
-                let ttl_ms = Some(CACHE_TTL_MS);
+            Operation::Other(other @ (Other::Fill | Other::SetWithTtl), key, value) => {
+                let ttl_ms = Some(if other == Other::Fill { CACHE_TTL_MS } else { SET_TTL_MS });
                 Wire::Set(SetRequest { keyspace, key, value, ttl_ms, ..Default::default() })
             }
             Operation::Other(other @ (Other::Increment | Other::Limit), key, _) => {

@@ -210,6 +210,9 @@ async fn load_batch<T: Target>(mut target: T, operations: Vec<Operation>) -> Res
         let result = match &operations[..] {
             // A batch has no room for a large value.
             [Operation::Set { key, value }] => target.set(key.clone(), value.clone()).await,
+            [Operation::Other(other, key, value)] => {
+                target.other(*other, key.clone(), value.clone()).await
+            }
             _ => target.batch(operations.clone()).await,
         };
         match result {
@@ -589,6 +592,7 @@ mod tests {
             value_bytes: 1,
             mode: Mode::Unary,
             exactly_once: false,
+            sets_ttl: false,
             seed: 1,
         };
         let target = Refusing(code, Instant::now() + Duration::from_secs(seconds));

@@ -15,7 +15,7 @@ use tonic::Code;
 
 use super::{
     ErrorKind, Info, Operation, Other, Pipe, Target, leader,
-    workload::{CACHE_TTL_MS, LOCK_TTL_MS, WINDOW_MS},
+    workload::{CACHE_TTL_MS, LOCK_TTL_MS, SET_TTL_MS, WINDOW_MS},
 };
 use crate::{
     client::{ClientKeys, Endpoint},
@@ -354,8 +354,9 @@ impl Connection {
         match operation {
             Operation::Set { key, value } => send(&[b"SET", key, value]),
             Operation::Get { key } => send(&[b"GET", key]),
-            Operation::Other(Other::Fill, key, value) => {
-                send(&[b"SET", key, value, b"PX", CACHE_TTL_MS.to_string().as_bytes()]);
+            Operation::Other(other @ (Other::Fill | Other::SetWithTtl), key, value) => {
+                let ttl_ms = if *other == Other::Fill { CACHE_TTL_MS } else { SET_TTL_MS };
+                send(&[b"SET", key, value, b"PX", ttl_ms.to_string().as_bytes()]);
             }
             Operation::Other(Other::Increment, key, _) => send(&[b"INCR", key]),
             Operation::Other(Other::Limit, key, _) => {

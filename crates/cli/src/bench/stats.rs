@@ -49,7 +49,9 @@ impl Class {
 
     pub(super) fn of(operation: &Operation) -> Self {
         match operation {
-            Operation::Set { .. } | Operation::Other(Other::Delete, ..) => Self::Set,
+            Operation::Set { .. } | Operation::Other(Other::Delete | Other::SetWithTtl, ..) => {
+                Self::Set
+            }
             Operation::Get { .. } => Self::Get,
             Operation::Other(Other::Fill, ..) => Self::Fill,
             Operation::Other(Other::Increment | Other::Limit, ..) => Self::Increment,

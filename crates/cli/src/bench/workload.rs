@@ -40,6 +40,8 @@ const VALUE_SLACK: usize = 4096;
 
 /// The TTL of a key that the workload `cache` writes.
 pub(super) const CACHE_TTL_MS: i64 = 60_000;
+/// The TTL of [`Other::SetWithTtl`]: a day, so that no key expires during a run.
+pub(super) const SET_TTL_MS: i64 = 86_400_000;
 /// The window of the workload `rate-limit`: the TTL of a new counter.
 pub(super) const WINDOW_MS: i64 = 1000;
 
@@ -171,6 +173,9 @@ pub struct Workload {
     pub mode: Mode,
     /// Whether writes go through exactly-once sessions. The target must have them.
     pub exactly_once: bool,
+    /// Whether each set has a TTL, so that the policy `volatile` can evict its key.
+    #[serde(skip)]
+    pub sets_ttl: bool,
     /// The seed of all random choices.
     pub seed: u64,
 }
@@ -350,6 +355,8 @@ impl Operation {
 pub enum Other {
     /// Writes a key with a TTL. A client sends it only after a read has missed the key.
     Fill,
+    /// Writes a key with a long TTL.
+    SetWithTtl,
     /// Adds 1 to a counter.
     Increment,
     /// Adds 1 to a counter, and gives a new counter a TTL, as a rate limiter does.
@@ -401,7 +408,14 @@ impl Source {
     /// Sets for a range of keys, to preload them. The range must be within `0..workload().keys`.
     pub fn load(&self, range: Range<u64>) -> Vec<Operation> {
         let value = self.values.slice(..self.workload.value_bytes);
-        range.map(|index| Operation::Set { key: self.key(index), value: value.clone() }).collect()
+        range.map(|index| self.set(self.key(index), value.clone())).collect()
+    }
+
+    fn set(&self, key: Bytes, value: Bytes) -> Operation {
+        match self.workload.sets_ttl {
+            true => Operation::Other(Other::SetWithTtl, key, value),
+            false => Operation::Set { key, value },
+        }
     }
 
     /// The operations of a client. The same workload, seed and client give the same operations.
@@ -479,7 +493,7 @@ impl Stream {
                 self.pushed_to = Some(key.clone());
                 Other::Push
             }
-            _ => return Operation::Set { key, value },
+            _ => return self.source.set(key, value),
         };
         Operation::Other(other, key, value)
     }

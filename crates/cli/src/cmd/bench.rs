@@ -326,6 +326,7 @@ impl Args {
                 value_bytes,
                 mode: self.mode()?,
                 exactly_once: self.exactly_once,
+                sets_ttl: self.evict,
                 seed: self.seed,
             },
             pacing: match self.rate {

@@ -13,7 +13,7 @@ use prometheus_client::{
 };
 
 /// The metrics of one keyspace.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct KeyspaceSample {
     /// The keyspace's name, used as the label `keyspace`.
     pub name: String,
@@ -25,6 +25,8 @@ pub struct KeyspaceSample {
     pub cap_bytes: u64,
     /// `larder_keyspace_evicts`: whether its policy evicts.
     pub evicts: bool,
+    /// `larder_keyspace_unevictable_ratio`
+    pub unevictable_ratio: f64,
     /// `larder_keyspace_evictions_total`
     pub evictions: u64,
     /// `larder_keyspace_queue_evictions_total`
@@ -102,6 +104,17 @@ impl Collector for KeyspaceSamples {
                     _ => ConstGauge::new(value(sample)).encode(one)?,
                 }
             }
+        }
+        let help = "The share of the max memory in keys that the eviction policy cannot evict";
+        let mut metric = encoder.encode_descriptor(
+            "keyspace_unevictable_ratio",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for sample in samples.iter() {
+            let labels = [("keyspace", sample.name.as_str())];
+            ConstGauge::new(sample.unevictable_ratio).encode(metric.encode_family(&labels)?)?;
         }
         Ok(())
     }

@@ -90,6 +90,7 @@ pub(crate) fn script<'a>(
 async fn load(client: &Client, text: &Bytes) -> Result<Reply, Reply> {
     // The node itself writes to the keyspace of scripts, so any permission to write is enough.
     client.check(client.node.access.writes(client.role()), "load scripts")?;
+    stored::check_size(text)?;
     let (scripts, sha1) = (&client.node.scripts, sha1(text));
     let accepted = scripts.accept(text)?;
     let program = &accepted[Header::parse(&accepted)?.bytes..];

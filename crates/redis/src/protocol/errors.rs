@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::reply::Reply;
-use crate::error::{Error, Rejection};
+use crate::error::{Error, FULL_KEYSPACE_ADVICE, Rejection};
 
 pub(crate) const SYNTAX: &str = "ERR syntax error";
 pub(crate) const WRONG_TYPE: &str =
@@ -57,9 +57,10 @@ fn rejected(rejection: &Rejection) -> Reply {
         Rejection::NotANumber => Reply::error(NOT_AN_INTEGER),
         Rejection::WrongType => Reply::error(WRONG_TYPE),
         Rejection::OutOfRange => Reply::error("ERR increment or decrement would overflow"),
-        Rejection::NoRoom { .. } => {
-            Reply::error("OOM command not allowed when used memory > 'maxmemory'.")
-        }
+        Rejection::NoRoom { .. } => Reply::Error(format!(
+            "OOM command not allowed when used memory > 'maxmemory'. To make room, \
+             {FULL_KEYSPACE_ADVICE}"
+        )),
         Rejection::Txn { rejection, .. } => rejected(rejection),
         _ => Reply::Error(format!("ERR {rejection}")),
     }

@@ -27,6 +27,8 @@ pub(crate) const KEYSPACE: NodeKeyspace =
 const MAX_BYTES: usize = 3 * 1024 * 1024;
 /// What a script counts besides its text. This also bounds the size of the index.
 const SCRIPT_BYTES: usize = 1024;
+/// The most bytes of one script. The rest of the keyspace is for its key and the index.
+const MAX_SCRIPT_BYTES: usize = KEYSPACE.cap as usize - SCRIPT_BYTES;
 const SHA1_DIGITS: usize = 40;
 /// The key of the index. The key of a script is its SHA-1.
 const INDEX: Bytes = Bytes::from_static(b"index");
@@ -94,6 +96,18 @@ pub(crate) async fn find(client: &Client, wanted: &str) -> Result<Option<Bytes>,
     }
     // Others may write to the keyspace too.
     Ok(found.map(|found| found.value).filter(|text| sha1(text) == wanted))
+}
+
+/// Refuses a script that is too large for the keyspace, however much memory is free.
+pub(crate) fn check_size(text: &[u8]) -> Result<(), Reply> {
+    if text.len() <= MAX_SCRIPT_BYTES {
+        return Ok(());
+    }
+    Err(Reply::Error(format!(
+        "ERR the script has {} bytes, and SCRIPT LOAD stores at most {MAX_SCRIPT_BYTES}; send it \
+         with EVAL, or pass its data as arguments",
+        text.len()
+    )))
 }
 
 /// Keeps a script where all nodes find it.

@@ -475,7 +475,7 @@ operations! { $
     /// this.
     Leaders, level 1, number 17: RaiseLevel(level: u32);
     /// Open the state for client writes: every seed voter has acknowledged an entry. Only the
-    /// leader proposes this, once.
+    /// leader proposes this, once. From feature level 8, it gives "default" the policy `volatile`.
     Leaders, level 1, number 5: Open;
     /// Record the start of a member: its boot counter and nonce. Only the leader proposes this.
     Leaders, level 1, number 6: RecordBoot {

@@ -131,7 +131,7 @@ impl Machine {
             open: false,
             state_hash: 0,
             feature_level: 1,
-            keyspaces: [(0, Keyspace::new(DEFAULT_KEYSPACE_NAME, 0, Policy::default(), 1))].into(),
+            keyspaces: [(0, Keyspace::new(DEFAULT_KEYSPACE_NAME, 0, Policy::AllKeys, 1))].into(),
             next_keyspace: 1,
             databases: Databases::default(),
             cap: 0,

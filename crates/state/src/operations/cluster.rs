@@ -6,7 +6,7 @@
 
 use super::{Alone, AloneFacts};
 use crate::{
-    Command, MAX_RAISED_REVISION, Operation, Outcome, ValueLimit,
+    Command, MAX_RAISED_REVISION, Operation, Outcome, Policy, ValueLimit,
     apply::Context,
     codec::{
         DecodeError, get_boot, put_boot,
@@ -17,6 +17,7 @@ use crate::{
     highest_level,
     history::trimmed::FLOORS_LEVEL,
     is_database,
+    keyspace::youth::YOUTH_LEVEL,
 };
 
 impl<'a> Alone<'a> for row::RaiseRevision<'a> {
@@ -213,8 +214,15 @@ impl<'a> Alone<'a> for row::Open<'a> {
     }
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
-        context.machine.open = true;
-        context.hash.opened();
+        let Context { machine, hash, .. } = context;
+        // The initial state has `allkeys`, because the logs of earlier releases replay on it.
+        let is_new = !machine.open && machine.feature_level >= YOUTH_LEVEL;
+        if let Some(default) = machine.keyspaces.get_mut(&0).filter(|_| is_new) {
+            default.policy = Policy::Volatile;
+            machine.hash_keyspace(0, hash);
+        }
+        machine.open = true;
+        hash.opened();
         Ok(Outcome::Opened)
     }
 }

@@ -384,7 +384,7 @@ impl Change<'_> {
 
 impl Machine {
     /// Adds a keyspace's cap and policy to the state hash.
-    fn hash_keyspace(&self, id: u32, hash: &mut EntryHash) {
+    pub(super) fn hash_keyspace(&self, id: u32, hash: &mut EntryHash) {
         let Some(keyspace) = self.keyspaces.get(&id) else { return };
         let mut what = keyspace.cap.to_le_bytes().to_vec();
         what.push(keyspace.policy as u8);

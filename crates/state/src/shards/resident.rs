@@ -6,22 +6,28 @@
 //!
 //! A cluster that replaces a lost one learns the tables of all shards, and some of these may have
 //! missed a change. Of the policies that it learns for one of its keyspaces, it takes the one that
-//! evicts least.
+//! evicts least. The policy with which a new cluster begins does not count: nobody chose it.
 
 use super::table::ShardTable;
-use crate::{DATABASES, Machine, Policy, database_number};
+use crate::{DATABASES, Machine, Policy, database_number, keyspace::youth::YOUTH_LEVEL};
 
 /// The feature level from which a table has the [`Resident`] keyspaces.
 pub(crate) const RESIDENT_LEVEL: u32 = 6;
 
-/// The settings of "default" and the numbered databases. The default value is that of a new
-/// cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The settings of "default" and the numbered databases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Resident {
     /// The eviction policy that they share.
     pub(super) policy: Policy,
     /// One bit for the number of each used database.
     pub(super) databases: u16,
+}
+
+impl Default for Resident {
+    /// The settings of the initial state, which an encoded table omits.
+    fn default() -> Self {
+        Self { policy: Policy::AllKeys, databases: 0 }
+    }
 }
 
 impl Resident {
@@ -72,13 +78,21 @@ impl Machine {
 
     /// Takes over the stricter policies that another shard knows for the keyspaces of this one. The
     /// settings of a spread keyspace have a revision instead, and the latest ones count.
-    pub(super) fn keep_stricter_policies(&mut self, table: &mut ShardTable, remote: &ShardTable) {
+    ///
+    /// With `is_new`, this cluster began empty, and `remote` is the first to tell of the lost one.
+    pub(super) fn keep_stricter_policies(
+        &mut self,
+        table: &mut ShardTable,
+        remote: &ShardTable,
+        is_new: bool,
+    ) {
+        let takes_over = is_new && self.feature_level >= YOUTH_LEVEL;
         let listed = remote.listed.iter().map(|(id, listed)| (*id, listed.policy));
         for (id, policy) in listed.chain([(0, remote.resident.policy)]) {
             let Some(own) = self.keyspaces.get_mut(&id).filter(|_| table.has(id, None)) else {
                 continue;
             };
-            own.policy = stricter(own.policy, policy);
+            own.policy = if takes_over { policy } else { stricter(own.policy, policy) };
             table.listed.entry(id).and_modify(|listed| listed.policy = own.policy);
         }
     }

@@ -507,6 +507,8 @@ impl Machine {
         // Whether this cluster learns here that it replaces a lost one.
         let hears_of_a_loss =
             matches!(step, ShardStep::Learn(remote) if table.is_replacement(remote));
+        // A recovery, and the first news of a loss, raise the revision.
+        let is_new = self.revision < rules::LOST_REVISIONS;
         // The keyspaces and partitions whose records must follow the table.
         let mut changed = Vec::new();
         match step {
@@ -629,7 +631,7 @@ impl Machine {
             && hears_of_a_loss
             && self.feature_level >= RESIDENT_LEVEL
         {
-            self.keep_stricter_policies(&mut table, remote);
+            self.keep_stricter_policies(&mut table, remote, is_new);
         }
         table.spread_keyspaces().for_each(|id| self.discard_if_unused(&table, id));
         self.install_table(table, hash);

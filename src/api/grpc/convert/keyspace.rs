@@ -63,6 +63,7 @@ pub(in crate::api::grpc) fn keyspace_info(info: KeyspaceInfo) -> pb::Keyspace {
         effective_cap_bytes: info.effective_cap,
         policy: policy.into(),
         keys: info.keys,
+        expiring_keys: Some(info.expiring),
         bytes: info.bytes,
         evictions: info.evictions,
         expirations: info.expirations,

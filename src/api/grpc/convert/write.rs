@@ -19,6 +19,10 @@ use crate::{
     time::UnixMillis,
 };
 
+/// The TTL of a loader's value that names none: 30 days. The policy `volatile` can then evict the
+/// value, so that cache-aside never fills a keyspace.
+const LOADED_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+
 fn condition(condition: Option<pb::Condition>) -> Result<Condition> {
     use pb::condition::Condition as Wire;
     let must_be_true = |name: &str| {
@@ -71,7 +75,11 @@ impl Convert for pb::SetRequest {
         if !value_type.has_elements() {
             validate_value(&value)?;
         }
+        let condition = condition(self.condition)?;
         let ttl = match (self.ttl_ms, self.keep_ttl) {
+            (None, false) if matches!(condition, Condition::IfFilling(_)) => {
+                Ttl::After(LOADED_TTL_MS)
+            }
             (None, false) => Ttl::Never,
             (None, true) => Ttl::Keep,
             (Some(ms), false) => Ttl::After(ttl("ttl_ms", ms)?),
@@ -85,7 +93,7 @@ impl Convert for pb::SetRequest {
             keyspace,
             session: session(self.session)?,
             operation: Operation::Set {
-                condition: condition(self.condition)?,
+                condition,
                 key: self.key,
                 value,
                 value_type,

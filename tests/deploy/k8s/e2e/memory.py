@@ -24,8 +24,13 @@ FILL_BYTES = BATCHES * KEYS_OF_BATCH * VALUE_BYTES
 TTL = 3600
 
 
+def evict_any_key(fleet: Fleet) -> None:
+    fleet.kube.larder(fleet.pod(0).name, "keyspace", "set", "default", "--policy", "allkeys")
+
+
 def fill(fleet: Fleet) -> None:
     """Writes keys until the cluster evicts."""
+    evict_any_key(fleet)
     value = os.urandom(VALUE_BYTES)
 
     def write(batch: int) -> bool:
@@ -153,6 +158,7 @@ def full_transactions(run: Run) -> None:
     if not isinstance(fleet.endpoints.way, Direct):
         run.clear()
         raise Skipped("needs to reach the pods by their addresses")
+    evict_any_key(fleet)
     leader = fleet.pod(fleet.leader())
     with connect(leader, fleet.endpoints.keys.token, database=0, timeout=60) as client:
         send_transactions(fleet, client)

@@ -8,6 +8,7 @@ const LIBRARY: &str = "#!lua name=a\nredis.register_function('f', function() ret
 /// Leaves not a single byte free.
 async fn full_cache(mebibytes: usize) -> Cluster {
     let cluster = Cluster::start(&one_node("256Mi")).await;
+    cluster.client(0).evict_any_key().await;
     run(&cluster, &format!("limits set --max-memory {mebibytes}MiB")).unwrap();
     fill(&cluster, "0", 0..mebibytes * 32 + 1, 32 * 1024 - 8 - 96).await;
     assert_eq!(keyspace(&cluster, "default").await.bytes, (mebibytes as u64) << 20);

@@ -24,6 +24,7 @@ async fn restart(cluster: &mut Cluster, memory_limit: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_that_does_not_fit_names_a_limit_and_the_steps_work() {
     let mut cluster = Cluster::start(&one_node("512Mi")).await;
+    cluster.client(0).evict_any_key().await;
     fill(&cluster, "0", 0..130, 1_000_000).await;
     restart(&mut cluster, "128Mi").await;
     let exit = cluster.nodes[0].exit(PATIENCE).await;
@@ -55,7 +56,7 @@ async fn a_flush_causes_no_snapshot_until_max_memory_is_lowered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_smaller_keyspace_causes_a_snapshot() {
     let mut cluster = Cluster::start(&one_node("256Mi")).await;
-    run(&cluster, "keyspace create 1 --max-memory 20MiB").unwrap();
+    run(&cluster, "keyspace create 1 --max-memory 20MiB --policy allkeys").unwrap();
     fill(&cluster, "1", 0..10, 1_000_000).await;
     restart(&mut cluster, "256Mi").await;
     cluster.wait_ready().await;

@@ -1,6 +1,7 @@
 //! A node with a memory limit.
 
 mod bursts;
+mod default_policy;
 mod full_cache;
 #[cfg(target_os = "linux")]
 mod huge_pages;

@@ -10,6 +10,7 @@ const CAP: u64 = 16 << 20;
 
 async fn start() -> Cluster {
     let cluster = Cluster::start(&one_node("160Mi")).await;
+    cluster.client(0).evict_any_key().await;
     run(&cluster, &format!("keyspace create 1 --max-memory {CAP}")).unwrap();
     cluster
 }

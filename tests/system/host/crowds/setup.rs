@@ -9,7 +9,7 @@ use super::clients::{LARGE_KEYS, SMALL_KEYS};
 use crate::{
     cgroup::Group,
     full_memory::{PATIENCE, limit, noise, set},
-    harness::{Installation, eventually, larder, said, timed, with_token},
+    harness::{Installation, allkeys, eventually, larder, said, timed, with_token},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +60,12 @@ impl Setup {
         let groups = limit(self.limit(), all.nodes_mut());
         let keys = self.has_tls.then(|| enable_tls(&mut all));
         all.start_all().await;
+        let token = keys.as_ref().map(|keys| keys.token().unwrap().unwrap());
+        all.at(0).send(authorized(token.as_deref(), allkeys())).await.unwrap();
         if self.is_spread {
             let name = "default".into();
-            let mut request =
-                timed(pb::SpreadKeyspaceRequest { name, force: true, split_multi: None });
-            if let Some(keys) = &keys {
-                request = with_token(&keys.token().unwrap().unwrap(), request);
-            }
-            all.at(0).send(request).await.unwrap();
+            let spread = pb::SpreadKeyspaceRequest { name, force: true, split_multi: None };
+            all.at(0).send(authorized(token.as_deref(), spread)).await.unwrap();
             all.balanced("default").await;
         }
         self.fill(&all, self.is_full).await;
@@ -98,6 +96,13 @@ impl Setup {
         for n in 0..LARGE_KEYS {
             write(vec![set("", format!("{{{n}}}large"), large.clone())]).await;
         }
+    }
+}
+
+fn authorized<M>(token: Option<&str>, message: M) -> tonic::Request<M> {
+    match token {
+        Some(token) => with_token(token, timed(message)),
+        None => timed(message),
     }
 }
 

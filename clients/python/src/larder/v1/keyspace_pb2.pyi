@@ -22,7 +22,7 @@ POLICY_VOLATILE: Policy
 POLICY_VOLATILE_TTL: Policy
 
 class Keyspace(_message.Message):
-    __slots__ = ("name", "cap_bytes", "effective_cap_bytes", "policy", "keys", "bytes", "evictions", "expirations", "hits", "misses", "shard", "spread")
+    __slots__ = ("name", "cap_bytes", "effective_cap_bytes", "policy", "keys", "bytes", "evictions", "expirations", "hits", "misses", "shard", "spread", "expiring_keys")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CAP_BYTES_FIELD_NUMBER: _ClassVar[int]
     EFFECTIVE_CAP_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -35,6 +35,7 @@ class Keyspace(_message.Message):
     MISSES_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     SPREAD_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_KEYS_FIELD_NUMBER: _ClassVar[int]
     name: str
     cap_bytes: int
     effective_cap_bytes: int
@@ -47,7 +48,8 @@ class Keyspace(_message.Message):
     misses: int
     shard: int
     spread: bool
-    def __init__(self, name: _Optional[str] = ..., cap_bytes: _Optional[int] = ..., effective_cap_bytes: _Optional[int] = ..., policy: _Optional[_Union[Policy, str]] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., evictions: _Optional[int] = ..., expirations: _Optional[int] = ..., hits: _Optional[int] = ..., misses: _Optional[int] = ..., shard: _Optional[int] = ..., spread: _Optional[bool] = ...) -> None: ...
+    expiring_keys: int
+    def __init__(self, name: _Optional[str] = ..., cap_bytes: _Optional[int] = ..., effective_cap_bytes: _Optional[int] = ..., policy: _Optional[_Union[Policy, str]] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., evictions: _Optional[int] = ..., expirations: _Optional[int] = ..., hits: _Optional[int] = ..., misses: _Optional[int] = ..., shard: _Optional[int] = ..., spread: _Optional[bool] = ..., expiring_keys: _Optional[int] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
     __slots__ = ("name", "cap_bytes", "policy", "shard")

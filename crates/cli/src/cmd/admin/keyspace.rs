@@ -48,7 +48,7 @@ pub enum PolicyName {
     /// The least used keys.
     #[value(name = "allkeys", aliases = ["allkeys-lru", "allkeys-lfu"])]
     AllKeys,
-    /// The least used keys that have a TTL.
+    /// The least used keys that have a TTL, but never the newest.
     #[value(aliases = ["volatile-lru", "volatile-lfu"])]
     Volatile,
     /// The keys that expire soonest.
@@ -87,7 +87,7 @@ Examples:
         /// The max memory: 1048576, 64MiB, 2GiB; 0 means no limit.
         #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
         max_memory: ByteSize,
-        /// The eviction policy: which keys to evict when the keyspace is full [default: allkeys;
+        /// The eviction policy: which keys to evict when the keyspace is full [default: volatile;
         /// the databases 1 to 15 keep their policy].
         #[arg(long, value_enum, value_name = "POLICY")]
         policy: Option<PolicyName>,

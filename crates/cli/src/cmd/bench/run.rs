@@ -95,6 +95,7 @@ pub async fn run(
                 excess = all.excess(&options);
             }
             excess.iter().for_each(|warning| complain(&format!("warning: {warning}")));
+            options.workload.sets_ttl |= excess.is_some();
             let deleting = async {
                 if has_keys { delete(&client, &options.workload.prefix).await } else { Ok(()) }
             };
@@ -123,6 +124,7 @@ pub async fn run(
                 excess = capacity.excess(&options);
             }
             excess.iter().for_each(|warning| complain(&format!("warning: {warning}")));
+            options.workload.sets_ttl |= excess.is_some();
             let deleting = delete_by_redis(&connections, &options.workload, all.is_cluster());
             let run = Run::new(args, &connections, &options, Probe::Redis(all.servers.clone()));
             tokio::select! {

@@ -13,6 +13,9 @@ pub(crate) struct Capacity {
     pub(crate) owner: String,
     /// Whether the policy evicts keys. Otherwise the cluster refuses what does not fit.
     pub(crate) evicts: bool,
+    /// Whether it may have keys that the policy can evict. Otherwise the cluster refuses what does
+    /// not fit, as long as no key has a TTL.
+    pub(super) has_victims: bool,
     /// One for each shard on which the keyspace has a max memory.
     pub(crate) shares: Vec<Share>,
 }
@@ -65,6 +68,8 @@ impl Capacity {
         Ok(Some(Self {
             owner: if is_shared { DEFAULT_KEYSPACE_NAME } else { name }.to_owned(),
             evicts: keyspace.policy != Some(Policy::NoEviction),
+            has_victims: keyspace.policy == Some(Policy::AllKeys)
+                || all.iter().filter(is_member).any(|one| one.expiring_keys != Some(0)),
             shares: placed.iter().filter(is_own).filter_map(share).collect(),
         }))
     }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     client::{
-        AnyValue, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions, TtlChange,
+        AnyValue, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions, Ttl, TtlChange,
     },
     state::{MAX_HASH_FIELDS, ValueSize, slot},
 };
@@ -49,6 +49,8 @@ pub(super) struct Gathering {
     needs_both: bool,
     /// The temporary key.
     key: Bytes,
+    /// Whether the temporary key has its TTL.
+    expires: bool,
     kind: ElementsType,
     /// The size of all elements so far, also of those that are not written.
     size: ValueSize,
@@ -140,6 +142,7 @@ impl Gathering {
             expiry: first.expiry,
             needs_both: exists && !options.deletes_first,
             key,
+            expires: true,
             kind,
             size: empty_size(kind),
             reserved: 0,
@@ -200,10 +203,25 @@ impl Gathering {
         let _ = self.sender.once.delete(self.key.clone()).await;
     }
 
+    /// Reserves memory for the temporary key. Stream metadata may take a keyspace beyond its max
+    /// memory, where a key with a TTL is evicted. So a key that does not fit loses its TTL first.
+    async fn reserve(&mut self, room: &mut Room, growth: u64) -> Result<(), ClientError> {
+        let will_expire = self.expiry != Expiry::Never;
+        match room.reserve(&self.key, growth, self.expires).await {
+            Err(error) if error.is_no_room() && self.expires && !will_expire => {
+                self.expires = false;
+                self.sender.once.touch(self.key.clone(), TtlChange::Remove).await?;
+                room.reserve(&self.key, growth, false).await
+            }
+            reserved => reserved,
+        }
+    }
+
     /// Reserves memory for the elements, and sends them in as many requests as they need.
     async fn write(&mut self, room: &mut Room, elements: Vec<Element>) -> Result<(), ClientError> {
         let counted = self.size.counted(&self.key);
-        room.reserve(&self.key, counted - mem::replace(&mut self.reserved, counted)).await?;
+        let growth = counted - mem::replace(&mut self.reserved, counted);
+        self.reserve(room, growth).await?;
         let (mut next, mut bytes) = (Vec::new(), 0);
         for element in elements {
             bytes += element_bytes(&element);
@@ -224,23 +242,26 @@ impl Gathering {
         let ttls = elements.iter().filter_map(|element| short_ttl(kind, element));
         self.field_expiries.extend(ttls.map(|ttl| now + ttl));
         if is_first {
-            let options = SetOptions { ttl: TEMPORARY_TTL.into(), ..SetOptions::default() };
+            let ttl = if self.expires { TEMPORARY_TTL.into() } else { Ttl::Never };
+            let options = SetOptions { ttl, ..SetOptions::default() };
             self.sender.once.set_elements(key, self.kind, elements, options).await?;
         } else {
             self.sender.once.edit(key.clone(), self.kind, Edit::Add(elements)).await?;
-            self.sender.once.touch(key, TEMPORARY_TTL).await?;
+            if self.expires {
+                self.sender.once.touch(key, TEMPORARY_TTL).await?;
+            }
         }
         Ok(())
     }
 
     /// Gives the temporary key the target's TTL. Then renames it and adds `last`, atomically.
     async fn rename(
-        &self,
+        &mut self,
         room: &mut Room,
         last: Option<Element>,
     ) -> Result<KeyOutcome, ClientError> {
         let counted = self.size.counted(&self.target);
-        room.reserve(&self.key, counted.saturating_sub(self.reserved)).await?;
+        self.reserve(room, counted.saturating_sub(self.reserved)).await?;
         self.check_element_count().await?;
         let begun = Instant::now();
         let ttl = self.expiry.ttl(begun);

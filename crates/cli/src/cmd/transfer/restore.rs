@@ -65,9 +65,10 @@ cluster refuses is named and skipped; the exit code is then 3. Keys that have ex
 backup are not restored.
 
 Missing keyspaces are created with their settings, and existing ones keep theirs. An empty cluster
-also takes the total max memory. An empty keyspace default takes the backup's eviction policy,
-unless that evicts more keys. Each setting that still differs is reported. The cluster's revision
-is raised above that of the backup's cluster. LARDER_KEYSPACE has no effect.
+also takes the total max memory, and the backup's eviction policy in place of volatile. Otherwise an
+empty keyspace default takes that policy, unless it evicts more keys. Each setting that still
+differs is reported. The cluster's revision is raised above that of the backup's cluster.
+LARDER_KEYSPACE has no effect.
 
 A missing keyspace goes to the shard that it had. If that shard does not exist or has too little
 free memory, the keyspace goes to another one. A keyspace that was spread is spread again, if it

@@ -34,6 +34,7 @@ use crate::{
 /// - An empty cluster without a total max memory takes the backup's, if `whole` is set.
 /// - Missing keyspaces are created with their settings.
 /// - An empty "default" takes the backup's policy, unless that evicts more keys than its own.
+///   In an empty cluster, the default policy always gives way.
 /// - With several shards, a keyspace that was spread is spread again if it is new or empty, such as
 ///   one that the setting `keyspaces` declares.
 ///
@@ -95,7 +96,8 @@ pub(crate) async fn apply(
         } else if is_default
             && is_default_empty
             && let Some(own) = present.and_then(|one| one.policy)
-            && may_replace(own, policy(saved)?)
+            && own != policy(saved)?
+            && (is_empty && own == Policy::default() || may_replace(own, policy(saved)?))
         {
             let change = KeyspaceChange { policy: Some(policy(saved)?), ..Default::default() };
             match client.set_keyspace(name, change).await {
@@ -174,15 +176,15 @@ async fn adopt(
     Ok(())
 }
 
-/// Whether the backup's policy should replace the cluster's: it differs, and evicts no more keys. A
-/// restore never removes a protection.
+/// Whether the backup's policy should replace the cluster's: it evicts no more keys. A restore
+/// never removes a protection that an operator has chosen.
 fn may_replace(own: Policy, saved: Policy) -> bool {
     let evicted = |policy| match policy {
         Policy::NoEviction => 0,
         Policy::Volatile | Policy::VolatileTtl => 1,
         Policy::AllKeys => 2,
     };
-    saved != own && evicted(saved) <= evicted(own)
+    evicted(saved) <= evicted(own)
 }
 
 /// One line for each setting of a keyspace that is not as in the backup.

@@ -13,7 +13,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tonic::Code;
 
 use super::{
-    bulk_key::{BulkKey, grown, size},
+    bulk_key::{BulkKey, Expiry, grown, size},
     capacity::Capacity,
     scan_parts::Scanner,
 };
@@ -82,6 +82,11 @@ impl Room {
             self.set_capacity(if_new);
             return Ok(vec![true; keys.len()]);
         }
+        // Only the cluster knows by how much stream metadata may exceed the max memory.
+        if !capacity.has_victims && keys.iter().all(|one| one.expiry == Expiry::Never) {
+            (self.capacity, self.allowance) = (Some(capacity), 0);
+            return Ok(vec![true; keys.len()]);
+        }
         // The keyspace is nearly full, so find out how many bytes each write frees.
         let (client, scanner) = (&self.client, &self.scanner);
         let freed = sizes().map(|(key, bytes)| async move {
@@ -99,18 +104,28 @@ impl Room {
         Ok(fits)
     }
 
-    /// Reserves memory for a key to grow by `growth` bytes. No write may be in flight.
+    /// Reserves memory for a key to grow by `growth` bytes. `expires` says that the key has a TTL,
+    /// or gets one. No write may be in flight.
     ///
     /// # Errors
     /// NO_ROOM if it would evict keys.
-    pub(super) async fn reserve(&mut self, key: &[u8], growth: u64) -> Result<(), ClientError> {
+    pub(super) async fn reserve(
+        &mut self,
+        key: &[u8],
+        growth: u64,
+        expires: bool,
+    ) -> Result<(), ClientError> {
         if self.may_evict || self.deduct(growth) {
             return Ok(());
         }
         let mut capacity = self.fetch_capacity().await?;
         let fits = !capacity.evicts || capacity.take(key, growth, 0);
+        let is_harmless = !capacity.has_victims && !expires;
         self.set_capacity(capacity);
-        if fits { Ok(()) } else { Err(self.no_room(key)) }
+        if !fits {
+            self.forget();
+        }
+        if fits || is_harmless { Ok(()) } else { Err(self.no_room(key)) }
     }
 
     /// Whether a value fits only once the key's present value is gone.
@@ -142,7 +157,7 @@ impl Room {
     pub(super) fn no_room(&self, key: &[u8]) -> ClientError {
         let share = self.capacity.as_ref().and_then(|capacity| capacity.share(key));
         let cap = share.map(|share| format!(" ({} bytes)", share.cap)).unwrap_or_default();
-        let evicts = self.capacity.as_ref().is_some_and(|capacity| capacity.evicts);
+        let evicts = self.capacity.as_ref().is_some_and(|one| one.evicts && one.has_victims);
         let (effect, flag) = match evicts && !self.may_evict {
             true => (", and the next keys would evict others", ", or allow it with --evict"),
             false => ("", ""),

@@ -87,6 +87,12 @@ pub trait ClusterView: Administration + Messaging {
         0
     }
 
+    /// The share of a keyspace's max memory on this shard that its policy cannot evict. That of
+    /// "default" includes the numbered databases.
+    fn unevictable_ratio(&self, _keyspace: u32) -> f64 {
+        0.0
+    }
+
     /// [`Self::keyspaces`] with those of other shards, whose counts are a moment old.
     fn all_keyspaces(&self) -> Vec<KeyspaceInfo> {
         let mut all = self.keyspaces();

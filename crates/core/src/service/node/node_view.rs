@@ -281,6 +281,12 @@ impl ClusterView for NodeView {
         self.host.node().map(|node| node.state().read().keyspaces()).unwrap_or_default()
     }
 
+    fn unevictable_ratio(&self, keyspace: u32) -> f64 {
+        let fill =
+            self.host.node().and_then(|node| node.state().read().unevictable_bytes(keyspace));
+        fill.map_or(0.0, |(bytes, cap)| bytes as f64 / cap.max(1) as f64)
+    }
+
     fn queue_evictions(&self, keyspace: u32) -> u64 {
         self.host.node().map_or(0, |node| node.state().read().queue_evictions(keyspace))
     }
