@@ -93,8 +93,8 @@ pub struct Txn {
     /// The id of [staged](Operation::Stage) operations, which run before `then`. Only with
     /// `hashed_reads`.
     pub staged: Option<u64>,
-    /// What it publishes at feature level 7 if its conditions hold. Only with `hashed_reads`. Boxed,
-    /// because every operation has the size of a transaction.
+    /// What it publishes at feature level 7 if its conditions hold. Only with `hashed_reads`.
+    /// Boxed, because every operation has the size of a transaction.
     pub messages: Option<Box<Messages>>,
 }
 
