@@ -58,7 +58,7 @@ class Load:
 
 def put_back(node: Connection, job: str) -> int:
     """As `restore_by_tag` of kombu. Returns how often EXEC failed."""
-    for failures in range(1000):
+    for failures in range(100):
         assert node.ask("WATCH", "unacked") == b"+OK\r\n"
         message = node.ask("HGET", "unacked", job)
         assert len(message) > len(JOB), message

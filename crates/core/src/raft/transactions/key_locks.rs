@@ -5,9 +5,9 @@
 //! commands for these keys wait before the log. The hold ends when the transaction succeeds, or
 //! after a short timeout, because the node may have given up.
 //!
-//! The `EXEC` of a client with watched keys gets a hold too, but only if it fails twice in quick
-//! succession, because many clients never retry. Celery does: it watches one hash that all its
-//! workers write.
+//! The `EXEC` of a client with watched keys gets a hold too, but only from its second failure in a
+//! row, and the hold grows more slowly, because many clients never retry. Celery does: it watches
+//! one hash that all its workers write.
 //!
 //! The leader sees each failure when it applies the log, so nodes need not ask for a hold. Only
 //! latency depends on holds, never correctness.
@@ -38,9 +38,6 @@ const MIN_HOLD: Duration = Duration::from_millis(50);
 /// The timeout of a hold for a large transaction, and the limit for other holds: after a hold has
 /// timed out, the next one lasts four times as long.
 const MAX_HOLD: Duration = Duration::from_secs(1);
-/// The longest hold for the `EXEC` of a client, and the time within which a second failure counts
-/// as a retry.
-const MAX_WATCH_HOLD: Duration = Duration::from_millis(200);
 /// How long a hold is remembered after its timeout.
 const REMEMBERED: Duration = Duration::from_secs(3);
 /// The most timed-out holds that are remembered.
@@ -106,7 +103,7 @@ impl KeyLocks {
         for RetryableTxn { place, node, keys, is_large, is_watched } in transactions {
             let outcome = outcomes.get(place).map(|applied| &applied.outcome);
             let has_failed = matches!(outcome, Some(Outcome::Txn { succeeded: false, .. }));
-            if !has_failed && !self.any.load(Ordering::Relaxed)
+            if !has_failed && !is_watched && !self.any.load(Ordering::Relaxed)
                 || outcome.is_some_and(Outcome::is_postponed)
             {
                 continue;
@@ -114,14 +111,15 @@ impl KeyLocks {
             self.with_holds(|holds| {
                 let own = |hold: &Hold| hold.node == node && !hold.keys.is_disjoint(&keys);
                 if !has_failed {
+                    holds.timed_out.retain(|hold| !(is_watched && own(hold)));
                     return holds.end(own);
                 }
                 let before = holds.timed_out.iter().position(own);
                 let before = before.and_then(|at| holds.timed_out.remove(at));
                 let now = Instant::now();
                 let length = match before {
-                    Some(hold) if is_watched && now < hold.until + MAX_WATCH_HOLD => {
-                        (4 * hold.length).clamp(MIN_HOLD, MAX_WATCH_HOLD)
+                    Some(hold) if is_watched && now < hold.until + MAX_HOLD => {
+                        (2 * hold.length).clamp(MIN_HOLD / 2, MAX_HOLD)
                     }
                     // Only remembers the failure.
                     _ if is_watched => Duration::ZERO,
@@ -314,10 +312,16 @@ mod tests {
             is_stopped(&held, 2, "hot", false)
         };
         assert!(!apply(false));
-        tokio::time::advance(MAX_WATCH_HOLD).await;
+        tokio::time::advance(MAX_HOLD).await;
         assert!(!apply(false), "too late for a retry");
         assert!(apply(false) && !held.must_wait(&encode_command(&exec)));
-        assert!(!apply(true));
+        assert!(!apply(true) && !apply(false), "a success ends the row");
+        // The holds grow until they outlast a slow client's retry.
+        for outlasts in [false, false, false, false, false, true] {
+            apply(false);
+            tokio::time::advance(MAX_HOLD / 2).await;
+            assert_eq!(is_stopped(&held, 2, "hot", false), outlasts);
+        }
     }
 
     #[test]
