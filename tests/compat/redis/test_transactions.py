@@ -233,3 +233,24 @@ def test_function_without_shard_0(binary: str) -> None:
     with new_nodes(binary, Shards, sizes=[3, 1]) as nodes:
         nodes.start_all()
         function_without_shard_0(nodes)
+
+
+def test_a_script_gets_its_cpu_time_on_a_busy_host(binary: str) -> None:
+    with new_nodes(binary, sizes=[1]) as nodes:
+        nodes.start_all()
+        node, process = connect(nodes, 0), nodes.processes[0]
+
+        def cpu_seconds() -> float:
+            with open(f"/proc/{process.pid}/stat") as stat:
+                ticks = stat.read().rpartition(")")[2].split()[11:13]
+            return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+
+        before = cpu_seconds()
+        node.send(["EVAL", "while true do end", 0])
+        eventually("the script", lambda: cpu_seconds() > before + 0.2)
+        # The node gets no CPU until the usual deadline of the request has passed.
+        process.send_signal(signal.SIGSTOP)
+        time.sleep(3)
+        process.send_signal(signal.SIGCONT)
+        assert node.reply() == b"-ERR the script ran longer than 2s\r\n"
+        assert cpu_seconds() - before > 1.9
