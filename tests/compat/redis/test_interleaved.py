@@ -82,7 +82,9 @@ def writes(rng: random.Random, family, names: set[str]) -> tuple[list, list]:
         command = rng.choice(family(rng.choice))
         # Larder does not create a hash only to delete it.
         is_over = command[0] == "HSETEX" and not {"PXAT", "0"}.isdisjoint(command[:5])
-        if len(command) > 1 and command[0] in names and not is_over:
+        # SORT takes an empty text for 0, as in Redis 7.0 but not in later releases.
+        is_empty = family is compare.others and "" in command
+        if len(command) > 1 and command[0] in names and not is_over and not is_empty:
             commands.append(command)
     if any(command[0] == "MOVE" or "DB" in command for command in commands):
         return commands, commands

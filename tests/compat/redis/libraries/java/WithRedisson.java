@@ -560,8 +560,8 @@ public class WithRedisson {
     set.addListener((SetRemoveListener) name -> heard.add("srem"));
     set.addListener((SetRemoveRandomListener) name -> heard.add("spop"));
     var map = client.<Integer, Integer>getMap("heard-map");
-    map.addListener((MapPutListener) name -> heard.add("hset"));
-    map.addListener((MapRemoveListener) name -> heard.add("hdel"));
+    map.addListener((MapPutListener) (name, field) -> heard.add("hset"));
+    map.addListener((MapRemoveListener) (name, field) -> heard.add("hdel"));
     var scores = client.<Integer>getScoredSortedSet("heard-scores");
     scores.addListener((ScoredSortedSetAddListener) name -> heard.add("zadd"));
     scores.addListener((ScoredSortedSetRemoveListener) name -> heard.add("zrem"));
