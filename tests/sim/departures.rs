@@ -13,6 +13,9 @@ use super::{
 };
 use crate::shards::departing::{Link, Meanwhile, POPS};
 
+const MEANWHILE: [Meanwhile; 4] =
+    [Meanwhile::Nothing, Meanwhile::QueueExpires, Meanwhile::QueueIsDeleted, Meanwhile::NodeStops];
+
 /// The installation must have no fault, and no keyspace may move. The caller heals it afterwards.
 pub async fn judge(rig: &mut Rig, target: &Target) {
     let (nodes, follower) = (&rig.all.shards[target.shard].nodes, target.followers(rig)[0]);
@@ -22,7 +25,7 @@ pub async fn judge(rig: &mut Rig, target: &Target) {
         follower: &nodes[follower],
         database: target.keyspace,
     };
-    let (meanwhile, pops) = (pick(&Meanwhile::ALL), (pick(&POPS), pick(&[1, 1, 50])));
+    let (meanwhile, pops) = (pick(&MEANWHILE), (pick(&POPS), pick(&[1, 1, 50])));
     report(format!("Departures at node {follower} of shard {}: {meanwhile:?}", target.shard));
     let installs = milestones::count(&rig.all, Milestone::Install);
     let verdicts = [

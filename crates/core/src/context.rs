@@ -112,8 +112,8 @@ impl WriteDeadline {
         Ctx::within(due.saturating_duration_since(Instant::now())).write_deadline()
     }
 
-    /// The same for a write of another node. That node knows whether it pops, and cancels its call
-    /// when it gives up.
+    /// The same for a write of another node. That node may pop, or fence the write, so the outcome
+    /// is always awaited.
     pub fn forwarded(due: Instant) -> Self {
         let timeout = due.saturating_duration_since(Instant::now());
         Ctx { pops: true, ..Ctx::within(timeout) }.write_deadline()

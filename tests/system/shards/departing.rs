@@ -36,11 +36,6 @@ pub enum Meanwhile {
     NodeStops,
 }
 
-impl Meanwhile {
-    pub const ALL: [Self; 4] =
-        [Self::Nothing, Self::QueueExpires, Self::QueueIsDeleted, Self::NodeStops];
-}
-
 /// Pops that take the log, the route of blocked clients, and the leader's batch.
 pub const POPS: [&str; 3] = ["RPOP KEY", "BRPOP KEY 0", "LMPOP 1 KEY RIGHT"];
 

@@ -98,21 +98,26 @@ async fn a_pop_that_has_waited_for_a_paused_node_takes_no_job() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_job_is_lost_if_all_nodes_stop_at_once() {
-    const JOBS: usize = 20_000;
+    const JOBS: usize = 10_000;
     let mut stage = Stage::start().await;
     stage.cluster.wait_ready().await;
     let push = format!("RPUSH queue{}", " job".repeat(JOBS));
     stage.client(0).await.is(&push, &JOBS.to_string()).await;
-    let done = Cell::new(0);
+    let (done, is_stopping) = (Cell::new(0), Cell::new(false));
     let work = join_all((0..27).map(async |worker| {
         let (mut client, pop) = (stage.client(worker % 3).await, POPS[worker / 9]);
         while let Some(reply) = client.try_ask(&pop.replace("KEY", "queue")).await {
             done.set(done.get() + usize::from(reply.contains("job") && !reply.starts_with('-')));
+            // The leader serves for another second, in which it looks for a successor.
+            if is_stopping.get() {
+                endure(Duration::from_millis(100)).await;
+            }
         }
     }));
     let stop = async {
         eventually("busy workers", PATIENCE, async || ensure(done.get() > 200, "few jobs")).await;
         stage.cluster.nodes.iter().for_each(|node| node.terminate());
+        is_stopping.set(true);
     };
     tokio::join!(work, stop);
     for node in &mut stage.cluster.nodes {

@@ -110,7 +110,7 @@ impl Handler<'_> {
             self.deletions = self.node.frontend.deletion_watch().map(Arc::new);
         }
         if let Some(watch) = &self.deletions {
-            table::keys_of(arguments).iter().flatten().for_each(|key| watch.add(key));
+            watch.add(&table::keys_of(arguments).unwrap_or_default());
         }
     }
 

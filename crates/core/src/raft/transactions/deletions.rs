@@ -15,6 +15,11 @@ use parking_lot::Mutex;
 
 use crate::state::{Applied, Command, Operation, Outcome, PartitionSet, TxnOperation, partition};
 
+/// The most keys of one pop that are watched. Each takes memory, and time under a lock of apply.
+const MAX_KEYS: usize = 1024;
+/// The capacity that the table of watched keys keeps while it is empty.
+const IDLE_CAPACITY: usize = 64;
+
 /// The watched keys of a node, in all keyspaces.
 #[derive(Debug, Default)]
 pub struct Deletions(Mutex<HashMap<Bytes, WatchedKey>>);
@@ -140,14 +145,16 @@ impl DeletionWatch {
         Self { all, keys: Mutex::default() }
     }
 
-    /// Adds a key, before a pop from it is sent.
-    pub fn add(&self, key: &[u8]) {
+    /// Adds the keys of a pop, before it is sent.
+    pub fn add(&self, of_pop: &[Bytes]) {
         let mut keys = self.keys.lock();
-        if !keys.contains(key) {
-            // The key may share a connection's read buffer.
-            let key = Bytes::copy_from_slice(key);
-            self.all.0.lock().entry(key.clone()).or_default().watches += 1;
-            keys.insert(key);
+        for key in of_pop.iter().take(MAX_KEYS) {
+            if !keys.contains(key) {
+                // The key may share a connection's read buffer.
+                let key = Bytes::copy_from_slice(key);
+                self.all.0.lock().entry(key.clone()).or_default().watches += 1;
+                keys.insert(key);
+            }
         }
     }
 
@@ -172,6 +179,3 @@ impl Drop for DeletionWatch {
         }
     }
 }
-
-/// The capacity that the table of watched keys keeps while it is empty.
-const IDLE_CAPACITY: usize = 64;

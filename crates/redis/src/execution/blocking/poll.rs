@@ -98,8 +98,7 @@ impl Client {
     /// A writer for a pop from one of these keys.
     fn writer_for(&self, keys: &[Bytes]) -> Writer {
         let deletions = self.node.frontend.deletion_watch();
-        deletions.iter().for_each(|watch| keys.iter().for_each(|key| watch.add(key)));
-        self.writer(deletions.map(Arc::new))
+        self.writer(deletions.inspect(|watch| watch.add(keys)).map(Arc::new))
     }
 
     /// Resolves `$` in XREAD to the last ID of each stream.
