@@ -48,6 +48,7 @@ impl SlowShard {
         shard.wait_ready().await;
         let (mut worker, job) = (Redis::try_at(socket, "1").await.unwrap(), "j".repeat(bytes));
         worker.is(&format!("RPUSH queue {job}"), "1").await;
+        worker.is("EXPIRE queue 9999", "1").await;
         let follower = self.hang().await;
         worker.send(pop).await;
         eventually("disks that hang beyond the deadline", PATIENCE, async || {
@@ -74,6 +75,7 @@ impl SlowShard {
         // This write follows the pop in the log.
         other.becomes("SET barrier 1", "OK").await;
         other.becomes("LLEN queue", "1").await;
+        assert_ne!(other.ask("TTL queue").await, "-1", "the queue is back without its TTL");
         other.is("RPOP queue", job).await;
     }
 

@@ -71,10 +71,16 @@ impl Handler<'_> {
         let Some(taken) = taken.filter(Taken::can_go_back) else { return self.answer(reply).await };
         if self.wire.has_left(has_blocked) {
             self.permit = None;
+            taken.put_back().await;
             self.reply(has_left_error().into());
             return Ok(());
         }
-        self.deliver(reply).await.map(|()| taken.arrived())
+        let sent = self.deliver(reply).await;
+        match &sent {
+            Ok(()) => taken.arrived(),
+            Err(_) => taken.put_back().await,
+        }
+        sent
     }
 
     /// Sends a reply with popped elements. After an error, no further byte of it is sent.

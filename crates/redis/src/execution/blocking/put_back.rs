@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::{runtime::Handle, time::sleep};
+use tokio::{runtime::Handle, task::JoinHandle, time::sleep};
 
 use super::{guards::Guards, taken::Writer};
 use crate::{
@@ -44,25 +44,30 @@ pub(super) struct PutBack {
 }
 
 /// Puts back the elements of some pops, which come in the order in which they ran. Works in a new
-/// task. The pops of a key share writes, and the writes of all keys share log entries.
-pub(super) fn put_back(pops: impl Iterator<Item = PutBack> + Send + 'static) {
-    let Ok(runtime) = Handle::try_current() else { return };
-    runtime.spawn(async move {
+/// task, which ends after the first attempt. The pops of a key share writes, and the writes of all
+/// keys share log entries.
+pub(super) fn put_back(
+    pops: impl Iterator<Item = PutBack> + Send + 'static,
+) -> Option<JoinHandle<()>> {
+    Some(Handle::try_current().ok()?.spawn(async move {
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for pop in pops {
             debug_assert!(pop.revision > 0, "a route has lost the revision of a pop");
             by_key.entry((pop.writer.database, pop.key.clone())).or_default().push(pop);
         }
         join_all(by_key.into_values().map(put_back_to_key)).await;
-    });
+    }))
 }
 
-/// Repeats each attempt that had no effect and may succeed later. A full disk, for example, accepts
-/// a pop but no push.
+/// If the first attempt had no effect and may succeed later, another task repeats it. A full disk,
+/// for example, accepts a pop but no push.
 async fn put_back_to_key(mut pops: Vec<PutBack>) {
-    while let Err(error) = try_put_back(&mut pops).await {
-        tracing::debug!(%error, "popped elements cannot go back yet");
-        sleep(RETRY_PAUSE).await;
+    if try_put_back(&mut pops).await.is_err() {
+        tokio::spawn(async move {
+            while try_put_back(&mut pops).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+        });
     }
 }
 

@@ -30,6 +30,15 @@ impl Taken {
         self.put_back = None;
     }
 
+    /// The client will not get the reply. Waits for one attempt, so that a worker that reconnects
+    /// finds its job.
+    pub(crate) async fn put_back(mut self) {
+        if let Some(attempt) = put_back(self.put_back.take().into_iter()) {
+            // It has logged its error.
+            let _ = attempt.await;
+        }
+    }
+
     /// Whether dropping this undoes the pop.
     pub(crate) fn can_go_back(&self) -> bool {
         self.put_back.is_some()
