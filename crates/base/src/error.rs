@@ -9,7 +9,8 @@ pub use larder_terms::NodeRef;
 
 /// What to do about a full keyspace.
 pub const FULL_KEYSPACE_ADVICE: &str = "give keys a TTL or delete some, raise the max memory, or \
-    let the keyspace evict any key with `larder keyspace set NAME --policy allkeys`";
+    let the keyspace evict any key, also the newest, with `larder keyspace set NAME --policy \
+    allkeys` (NAME is `default` for a Redis database without a keyspace of its own)";
 
 /// Why the state rejected a command. The state is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,8 +58,8 @@ pub enum Rejection {
     NotOpen,
     /// The keyspace is at its cap, and its policy could not evict enough.
     #[error(
-        "the write needs {needed} bytes, but the keyspace is at its max memory of {cap} and its \
-         policy cannot evict enough; {FULL_KEYSPACE_ADVICE}"
+        "the keyspace is at its max memory, and its policy cannot evict enough for this write; \
+         {FULL_KEYSPACE_ADVICE}"
     )]
     NoRoom {
         /// The counted size of the entry, in bytes.

@@ -192,3 +192,70 @@ fn the_locks_of_a_spread_keyspace_outlive_pages_that_are_in_use() {
     let lost = locks().filter(|key| !has(&machine, 0, key)).count();
     assert!(lost <= 2, "{lost} locks were evicted");
 }
+
+/// A database with ten locks, and then jobs until it is full.
+fn full_of_jobs(database: u32) -> Machine {
+    let mut machine = limited(machine_at(FEATURE_LEVEL), CAP, Policy::Volatile);
+    for lock in 0..10 {
+        assert!(run(&mut machine, database, write(&format!("lock {lock}"), 100, true)));
+    }
+    (0..).find(|job| !run(&mut machine, database, write(&format!("job {job}"), 10, false)));
+    machine
+}
+
+/// Applies ticks until nothing is due, on a node that restarts before each.
+fn settle(machine: &mut Machine) {
+    for _ in 0..100 {
+        *machine = restore(&sections(machine)).unwrap();
+        if !machine.is_due(machine.clock()) {
+            return;
+        }
+        apply_commands(machine, stamp(0), Vec::new());
+    }
+    panic!("the leader would propose ticks for ever");
+}
+
+#[test]
+fn only_a_lowered_limit_evicts_young_keys_under_volatile() {
+    for database in [0, 3] {
+        let mut machine = full_of_jobs(database);
+        // The nodes reserve memory for scripts in this way.
+        let (name, policy) = ("scripts".into(), Policy::AllKeys);
+        let cap = larder_state::PLACEHOLDER_CAP;
+        apply(&mut machine, 0, vec![Operation::CreateKeyspace { name, cap, policy }]);
+        let keyspace = machine.resolve("scripts").unwrap();
+        let grow = Operation::SetKeyspace { cap: Some(CAP / 16), policy: None, evict: true };
+        apply_commands(&mut machine, stamp(0), vec![Command { keyspace, ..Command::new(grow) }]);
+        done(&mut machine, Operation::SetSurcharge { keyspace: 0, bytes: CAP / 50 });
+        settle(&mut machine);
+        assert_eq!(evictions(&machine), 0);
+        done(&mut machine, Operation::SetLimits { cap: CAP - 1, evict: true });
+        settle(&mut machine);
+        assert_eq!(evictions(&machine), 10);
+    }
+}
+
+#[test]
+fn a_lock_that_a_pipeline_releases_and_takes_again_is_young() {
+    // Without the condition, the key is only rewritten, and keeps its age for SCAN.
+    for is_lock in [true, false] {
+        let mut machine = limited(machine_at(FEATURE_LEVEL), CAP, Policy::Volatile);
+        let fill = |machine: &mut Machine, keys: std::ops::Range<u32>, has_ttl| {
+            keys.for_each(|key| {
+                assert!(run(machine, 0, write(&format!("{key:04}"), 400, has_ttl)))
+            });
+        };
+        let mut lock = write("lock", 1, true);
+        assert!(run(&mut machine, 0, lock.clone()));
+        fill(&mut machine, 0..176, false);
+        fill(&mut machine, 176..198, true);
+        if let (true, Operation::Set { condition, .. }) = (is_lock, &mut lock) {
+            *condition = larder_state::Condition::IfAbsent;
+        }
+        let key = "lock".into();
+        let release = Operation::Delete { key, if_version: None, return_previous: false };
+        assert!(run(&mut machine, 0, Operation::Batch(vec![release, lock])));
+        fill(&mut machine, 198..216, true);
+        assert_eq!(has(&machine, 0, "lock"), is_lock);
+    }
+}

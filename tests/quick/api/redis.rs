@@ -292,8 +292,9 @@ async fn errors_do_not_invite_to_repeat_a_write() {
         (
             Rejection::NoRoom { needed: 2, cap: 1 }.into(),
             "-OOM command not allowed when used memory > 'maxmemory'. To make room, give keys a \
-             TTL or delete some, raise the max memory, or let the keyspace evict any key with \
-             `larder keyspace set NAME --policy allkeys`",
+             TTL or delete some, raise the max memory, or let the keyspace evict any key, also the \
+             newest, with `larder keyspace set NAME --policy allkeys` (NAME is `default` for a \
+             Redis database without a keyspace of its own)",
         ),
     ] {
         server.cache.script([Some(error)]);

@@ -20,8 +20,8 @@ const METADATA_BYTES: usize = 200;
 /// How much XREADGROUP may still deliver.
 struct DeliveryCapacity {
     reply_bytes: usize,
-    /// Without a count, a command delivers what fits into one write and one reply, and this is the
-    /// rest of that write. With a count, it delivers all that was asked for, or fails.
+    /// Without a count, a command delivers what fits into its keyspace, one write and one reply.
+    /// This is what is left. With a count, it delivers all that was asked for, or fails.
     metadata_bytes: Option<usize>,
 }
 
@@ -75,7 +75,8 @@ impl GroupRead {
         txn: &mut CheckedTxn<'_>,
         now_ms: u64,
     ) -> Result<Option<Reply>, Reply> {
-        let metadata_bytes = self.most.is_none().then(|| txn.value_limit().txn_bytes() / 2);
+        let fitting = || txn.metadata_capacity().clamp(1, txn.value_limit().txn_bytes() / 2);
+        let metadata_bytes = self.most.is_none().then(fitting);
         let mut capacity = DeliveryCapacity { metadata_bytes, reply_bytes: MAX_REPLY_BYTES };
         let mut found = Vec::new();
         // Nothing is delivered unless all streams have the group.

@@ -258,7 +258,7 @@ impl Machine {
             Demand { bytes: self.group_bytes().saturating_sub(bound), removals: usize::MAX };
         self.shrink_members(
             demand,
-            before.young,
+            (before.young, false),
             |record| record.version() > before.revision,
             hash,
         );
@@ -266,16 +266,22 @@ impl Machine {
 
     /// Whether the group is above a lowered cap, and can evict.
     pub(crate) fn group_is_over(&self) -> bool {
-        self.has_databases()
-            && self.group_cap().is_some_and(|cap| self.group_bytes() > cap)
-            && self.members().any(|(_, member)| is_served(member) && member.has_victims())
+        self.has_databases() && self.group_cap().is_some_and(|cap| self.group_bytes() > cap) && {
+            let young = self.group_allowance();
+            self.served_members().any(|(_, one)| one.has_victims(young, self.is_shrinking))
+        }
     }
 
     /// Removes up to `removals` keys while the group is above a lowered cap.
     pub(crate) fn evict_from_group(&mut self, removals: usize, hash: &mut EntryHash) {
         if let Some(cap) = self.group_cap().filter(|_| self.group_is_over()) {
             let demand = Demand { bytes: self.group_bytes() - cap, removals };
-            self.shrink_group(demand, |_| false, hash);
+            self.shrink_members(
+                demand,
+                (self.group_allowance(), self.is_shrinking),
+                |_| false,
+                hash,
+            );
         }
     }
 
@@ -286,14 +292,14 @@ impl Machine {
         spared: impl Fn(&Record) -> bool + Copy,
         hash: &mut EntryHash,
     ) {
-        self.shrink_members(demand, self.group_allowance(), spared, hash);
+        self.shrink_members(demand, (self.group_allowance(), false), spared, hash);
     }
 
-    /// Young keys go last. The cap of a write ensures that it needs none under `volatile`.
+    /// `allowance` and `is_shrinking` are those of [`young_last`].
     fn shrink_members(
         &mut self,
         mut demand: Demand,
-        allowance: u64,
+        (allowance, is_shrinking): (u64, bool),
         spared: impl Fn(&Record) -> bool + Copy,
         hash: &mut EntryHash,
     ) {
@@ -308,8 +314,10 @@ impl Machine {
             return;
         }
         match self.keyspaces.get(&0).map(|default| default.policy) {
-            Some(Policy::AllKeys | Policy::Volatile) => young_last(allowance)
-                .for_each(|allowance| self.evict_by_sieve(&mut demand, allowance, spared, hash)),
+            Some(policy @ (Policy::AllKeys | Policy::Volatile)) => {
+                young_last(allowance, policy, is_shrinking)
+                    .for_each(|allowance| self.evict_by_sieve(&mut demand, allowance, spared, hash))
+            }
             Some(Policy::VolatileTtl) => self.evict_by_deadline(demand, spared, hash),
             Some(Policy::NoEviction) | None => {}
         }

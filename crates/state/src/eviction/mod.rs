@@ -52,7 +52,7 @@ const FIELDS_IN_STEP: usize = 8;
 /// Keyspaces without their own cap share at least this fraction of the total (1/16).
 const SHARED_PART: u64 = 16;
 /// Stream metadata, such as pending entries, may exceed a cap by this fraction (1/32).
-const STREAM_METADATA_PART: u64 = 32;
+pub(crate) const STREAM_METADATA_PART: u64 = 32;
 /// The feature level from which a restore may exceed a cap by the stream metadata that it brings.
 pub const RESTORED_METADATA_LEVEL: u32 = 7;
 
@@ -236,8 +236,7 @@ impl Change<'_> {
         // Each try continues where the last one gave up.
         let tries =
             if self.feature_level < METERED_LEVEL { 1 } else { 1 + spared_keys / SURELY_SPARED };
-        let rounds = if self.keyspace.policy == Policy::Volatile { 1 } else { 2 };
-        for allowance in young_last(self.keyspace.young_allowance()).take(rounds) {
+        for allowance in young_last(self.keyspace.young_allowance(), self.keyspace.policy, false) {
             while self.keyspace.bytes() > to
                 && let Some(victim) =
                     (0..tries).find_map(|_| self.keyspace.victim(allowance, spared))
@@ -259,8 +258,8 @@ fn may_change(keyspace: &Keyspace) -> bool {
     keyspace.standing == Standing::Served
 }
 
-fn is_over(keyspace: &Keyspace) -> bool {
-    keyspace.is_over() && keyspace.has_victims()
+fn is_over(keyspace: &Keyspace, is_shrinking: bool) -> bool {
+    keyspace.is_over() && keyspace.has_victims(keyspace.young_allowance(), is_shrinking)
 }
 
 impl Machine {
@@ -295,23 +294,40 @@ impl Machine {
             || self.assembly.as_ref().is_some_and(|pieces| pieces.deadline <= now)
             || self.claims.is_due(now)
             || self.has_keys_to_divide()
-            || self.group_is_over()
+            || self.is_over()
             || self.keyspaces.values().filter(|one| one.dropped || may_change(one)).any(
                 |keyspace| {
                     keyspace.dropped
-                        || is_over(keyspace)
                         || keyspace.first_due(now).is_some()
                         || keyspace.first_due_field(now).is_some()
                 },
             )
     }
 
+    /// Whether a keyspace or the group is above its cap, and can evict.
+    fn is_over(&self) -> bool {
+        let evicts_alone = |id: u32| !self.has_databases() || id != 0 && !is_database(id);
+        self.group_is_over()
+            || self.keyspaces.iter().any(|(id, one)| {
+                may_change(one) && is_over(one, self.is_shrinking) && evicts_alone(*id)
+            })
+    }
+
+    /// Notes that a limit has changed from `before` to `after`, where `None` is no limit.
+    pub(crate) fn note_limit(&mut self, before: Option<u64>, after: Option<u64>) {
+        let is_lower = after.is_some_and(|after| before.is_none_or(|before| after < before));
+        self.is_shrinking |= is_lower && self.feature_level >= YOUTH_LEVEL;
+        self.is_shrinking = self.is_shrinking && self.is_over();
+    }
+
     /// Removes one slice of expired sessions, expired keys, keys above a cap and dropped keyspaces.
     /// `idle` means that the entry has no commands.
     pub(super) fn expire_and_evict(&mut self, idle: bool, hash: &mut EntryHash) {
+        self.is_shrinking = self.is_shrinking && self.is_over();
         if !self.is_due(self.clock) {
             return;
         }
+        let is_shrinking = self.is_shrinking;
         let has_small_ticks = self.feature_level >= 3;
         let mut steps = if idle && !has_small_ticks { TICK_REMOVALS } else { ENTRY_REMOVALS };
         while steps > 0
@@ -361,9 +377,11 @@ impl Machine {
             }
             // The members of the group evict together, after this loop.
             let evicts_alone = !(has_group && (*id == 0 || is_database(*id)));
-            while steps > 0 && !dropped && evicts_alone && is_over(change.keyspace) {
+            while steps > 0 && !dropped && evicts_alone && is_over(change.keyspace, is_shrinking) {
                 steps -= 1;
-                let mut allowances = young_last(change.keyspace.young_allowance());
+                let (allowance, policy) =
+                    (change.keyspace.young_allowance(), change.keyspace.policy);
+                let mut allowances = young_last(allowance, policy, is_shrinking);
                 match allowances.find_map(|allowance| change.keyspace.victim(allowance, |_| false))
                 {
                     Some(victim) => change.evict(&victim),
@@ -384,6 +402,7 @@ impl Machine {
             }
         }
         self.evict_from_group(steps, hash);
+        self.is_shrinking = is_shrinking && self.is_over();
         if !empty.is_empty() {
             for mut gone in empty.iter().filter_map(|id| self.keyspaces.remove(id)) {
                 self.released += gone.take_released();

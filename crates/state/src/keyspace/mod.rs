@@ -554,7 +554,7 @@ impl Keyspace {
     }
 
     /// Ends the reservations of orders, at the end of a command.
-    pub(super) fn release_orders(&mut self) {
+    pub(crate) fn release_orders(&mut self) {
         if self.reserved.len() > 0 {
             self.reserved = RecordMap::default();
         }

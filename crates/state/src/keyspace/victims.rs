@@ -14,10 +14,6 @@ use crate::{Policy, ValueType, map::Record};
 pub(super) const ONE_QUEUE_LEVEL: u32 = 6;
 
 impl Keyspace {
-    pub(crate) fn has_victims(&self) -> bool {
-        self.evictable() > 0
-    }
-
     /// The number of keys that the policy may evict.
     pub(crate) fn evictable(&self) -> u64 {
         match self.policy {

@@ -99,9 +99,16 @@ fn merge<'a>(
     })
 }
 
-/// The allowances with which to look for victims, in turn: young keys go last.
-pub(crate) fn young_last(allowance: u64) -> impl Iterator<Item = u64> {
-    (allowance > 0).then_some(allowance).into_iter().chain([0])
+/// The allowances with which to look for victims, in turn. Young keys go last. Under `volatile` they
+/// go only if the data shrink to a lowered limit: stream metadata, scripts and the allocator's
+/// surcharge may also take a keyspace above its cap.
+pub(crate) fn young_last(
+    allowance: u64,
+    policy: Policy,
+    is_shrinking: bool,
+) -> impl Iterator<Item = u64> {
+    let takes_young = allowance > 0 && (is_shrinking || policy != Policy::Volatile);
+    std::iter::once(allowance).chain(takes_young.then_some(0))
 }
 
 impl Keyspace {
@@ -115,6 +122,14 @@ impl Keyspace {
     pub(crate) fn young_allowance(&self) -> u64 {
         let own = || self.young_part(self.effective_cap.unwrap_or(0));
         self.shared_cap.map_or_else(own, |shared| shared.young)
+    }
+
+    /// Whether it has a key to evict, by the rule of [`young_last`].
+    pub(crate) fn has_victims(&self, allowance: u64, is_shrinking: bool) -> bool {
+        young_last(allowance, self.policy, is_shrinking).any(|young| match young {
+            0 => self.evictable() > 0,
+            young => self.evictable_bytes() > young,
+        })
     }
 
     /// The bytes that no write may evict under an allowance, if `spared` evictable bytes stay too.

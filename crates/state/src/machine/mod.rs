@@ -67,6 +67,8 @@ pub struct Machine {
     pub(super) revision: u64,
     /// Whether the cluster accepts client writes: see [`Self::is_open`].
     pub(super) open: bool,
+    /// Whether the data are still shrinking to a limit that was lowered, which spares no young key.
+    pub(super) is_shrinking: bool,
     pub(super) state_hash: u64,
     pub(super) feature_level: u32,
     /// By id. Keyspace 0 always exists.
@@ -129,6 +131,7 @@ impl Machine {
             clock: UnixMillis(0),
             revision: 0,
             open: false,
+            is_shrinking: false,
             state_hash: 0,
             feature_level: 1,
             keyspaces: [(0, Keyspace::new(DEFAULT_KEYSPACE_NAME, 0, Policy::AllKeys, 1))].into(),

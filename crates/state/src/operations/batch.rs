@@ -136,6 +136,10 @@ impl<'a> Group<'a> for row::Batch<'a> {
         // their order when the caller sends the operation again with a higher limit.
         let mut stopped = None;
         let outcomes = self.operations.iter().map(|operation| {
+            // A lock that is taken again is a new key, and young. Its client has found it missing.
+            if let Operation::Set { condition: crate::Condition::IfAbsent, .. } = operation {
+                change.keyspace.release_orders();
+            }
             let done = match &stopped {
                 None => match operation {
                     Operation::Txn(txn) => change.transact(txn),

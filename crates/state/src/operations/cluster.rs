@@ -71,9 +71,11 @@ impl<'a> Alone<'a> for row::SetBudget<'a> {
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let Context { machine, hash, .. } = context;
+        let before = machine.effective_cap();
         machine.budget = *self.bytes;
         hash.limits(machine.cap, machine.budget);
         machine.distribute_cap();
+        machine.note_limit(before, machine.effective_cap());
         Ok(Outcome::Done)
     }
 }

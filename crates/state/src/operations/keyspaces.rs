@@ -132,7 +132,7 @@ impl<'a> Alone<'a> for row::SetKeyspace<'a> {
         let Self { cap, policy, evict, .. } = *self;
         let keyspace = machine.keyspaces.get(&id).filter(|keyspace| !keyspace.dropped);
         // A database has no settings of its own.
-        keyspace.filter(|_| !is_database(id)).ok_or(Rejection::NoKeyspace)?;
+        let before = keyspace.filter(|_| !is_database(id)).ok_or(Rejection::NoKeyspace)?.cap;
         if let Some(cap) = *cap {
             machine.check_new_cap(id, cap)?;
         }
@@ -142,6 +142,7 @@ impl<'a> Alone<'a> for row::SetKeyspace<'a> {
                 keyspace.policy = policy.unwrap_or(keyspace.policy);
             }
         })?;
+        machine.note_limit(Some(before).filter(|cap| *cap > 0), *cap);
         machine.publish_settings(id, hash);
         machine.hash_keyspace(id, hash);
         Ok(Outcome::Done)
@@ -213,7 +214,9 @@ impl<'a> Alone<'a> for row::SetLimits<'a> {
         if cap != 0 && machine.assigned_caps(None) > most_given(cap) {
             return Err(Rejection::CapsTooLarge { available: most_given(cap) });
         }
+        let before = machine.effective_cap();
         machine.try_change_caps(*self.evict, cap, |machine| machine.cap = cap)?;
+        machine.note_limit(before, machine.effective_cap());
         hash.limits(machine.cap, machine.budget);
         Ok(Outcome::Done)
     }

@@ -251,8 +251,12 @@ impl OptimisticTxn {
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         // A write without effect is not logged. A blind write always is: its key is not compared,
-        // so the write may have an effect in apply.
-        if has_changed || is_blind_write {
+        // so the write may have an effect in apply. So is a deletion, which keeps popped jobs from
+        // going back into a drained queue.
+        let deletes = matches!(operation, Operation::Delete { if_version: None, .. })
+            && self.event.is_none()
+            && self.view.feature_level >= EVENTS_LEVEL;
+        if has_changed || is_blind_write || deletes {
             if let Some(key) = operation.key().filter(|_| length >= LARGE_STRING_BYTES) {
                 let copied = self.copied.entry(key.clone()).or_default();
                 self.kept_copies_bytes += if *copied == 0 { length } else { 0 };
@@ -422,6 +426,15 @@ impl OptimisticTxn {
     /// What apply must return for the writes so far. `None` below feature level 6.
     pub fn digest(&self) -> Option<ResultDigest> {
         (self.view.feature_level >= METERED_LEVEL).then_some(self.digest)
+    }
+
+    /// The bytes of stream metadata that the keyspace takes without an eviction: its free memory,
+    /// and half of the margin above its cap, so that several consumers can share that margin.
+    pub fn metadata_capacity(&self) -> u64 {
+        let keyspace = &self.before.keyspace;
+        let Some(cap) = keyspace.effective_cap else { return u64::MAX };
+        let whole = keyspace.shared_cap.map_or(cap, |shared| shared.cap);
+        cap.saturating_sub(keyspace.bytes()) + whole / crate::eviction::STREAM_METADATA_PART / 2
     }
 
     /// The limit for new values.

@@ -11,8 +11,8 @@ use super::{
     ASSEMBLY, BOOTS, CAUSE_BITS, CHANGES, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
     FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_EVENT, HAS_LAST_APPLIED,
     HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST,
-    IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION,
-    SESSIONS, SHARDS, STAGED, STATE, SnapshotError, USUAL_SECTION_BYTES, VERSION,
+    IS_OPEN, IS_PACKED, IS_SHRINKING, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION,
+    RETIRED, SESSION, SESSIONS, SHARDS, STAGED, STATE, SnapshotError, USUAL_SECTION_BYTES, VERSION,
     section::{Section, announced_bytes, chain},
 };
 use crate::{
@@ -263,7 +263,9 @@ impl SnapshotDecoder {
             STATE => {
                 machine.clock = UnixMillis(reader.signed()?);
                 machine.revision = reader.varint()?;
-                machine.open = reader.flags(IS_OPEN)? & IS_OPEN != 0;
+                let flags = reader.flags(IS_OPEN | IS_SHRINKING)?;
+                (machine.open, machine.is_shrinking) =
+                    (flags & IS_OPEN != 0, flags & IS_SHRINKING != 0);
                 machine.state_hash = reader.u64_le()?;
             }
             LIMITS => {

@@ -15,8 +15,9 @@ use super::{
     ASSEMBLY, BOOTS, CAUSE_BITS, CHANGES, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
     FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_EVENT, HAS_LAST_APPLIED,
     HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST,
-    IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, MAX_SECTION_BYTES, OUTCOME, POSITION,
-    RETIRED, SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, USUAL_SECTION_BYTES, VERSION,
+    IS_OPEN, IS_PACKED, IS_SHRINKING, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, MAX_SECTION_BYTES,
+    OUTCOME, POSITION, RETIRED, SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE,
+    USUAL_SECTION_BYTES, VERSION,
     section::{SectionWriter, chain},
 };
 use crate::{
@@ -190,7 +191,7 @@ fn put_position(machine: &Machine, out: &mut Writer) {
 fn put_state(machine: &Machine, out: &mut Writer) {
     out.signed(machine.clock.0);
     out.varint(machine.revision);
-    out.u8(if machine.open { IS_OPEN } else { 0 });
+    out.u8(flag(machine.open, IS_OPEN) | flag(machine.is_shrinking, IS_SHRINKING));
     out.u64_le(machine.state_hash);
 }
 

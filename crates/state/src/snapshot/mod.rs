@@ -9,7 +9,7 @@
 //! |---|---|
 //! | 1 header | magic `LARDERSN`, group (0), feature level |
 //! | 2 position | flags (1: last applied, 2: membership entry), \[term, index\], \[term, index\], `bytes` of a membership |
-//! | 3 state | clock (signed), revision, flags (1: open), state hash (8 bytes) |
+//! | 3 state | clock (signed), revision, flags (1: open, 2: shrinking), state hash (8 bytes) |
 //! | 4 limits | memory cap, members' budget (each 0: none), \[value limit, if above 1 MiB\] |
 //! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided, 4: surcharge), cap, \[surcharge\], policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, credit, ghost's buckets, \[for each of 256 partitions: next order, both hands, credit, the two revisions of its arrival\] |
 //! | 6 retired ids | count, ids ascending |
@@ -105,6 +105,8 @@ const HAS_LAST_APPLIED: u8 = 1;
 const HAS_MEMBERSHIP_ENTRY: u8 = 2;
 /// Flag of the state section: the cluster accepts client writes.
 const IS_OPEN: u8 = 1;
+/// Flag of the state section: the data shrink to a lowered limit.
+const IS_SHRINKING: u8 = 2;
 /// Flag of a section's last fragment.
 const IS_LAST: u8 = 1;
 /// The flags of an entry begin here, and end with `IN_PARTITION`.

@@ -36,6 +36,33 @@ async fn a_full_database_refuses_writes_and_names_the_ways_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn consumers_drain_a_full_database_and_evict_no_lock() {
+    const ENTRIES: usize = 2000;
+    let cluster = limited().await;
+    let mut redis = connect(&cluster).await;
+    let script = format!("for n = 1, {ENTRIES} do redis.call('XADD', 's', n, 'f', 'v') end");
+    redis.ask(&["EVAL", &script, "0"]).await.unwrap();
+    redis.ask(&["XGROUP", "CREATE", "s", "g", "0"]).await.unwrap();
+    redis.ask(&["SET", "lock", "token", "NX", "PX", "600000"]).await.unwrap();
+    for bytes in [30_000, 1000, 1] {
+        let value = "v".repeat(bytes);
+        for job in 0.. {
+            if redis.ask(&["SET", &format!("{bytes} {job}"), &value]).await.is_err() {
+                break;
+            }
+        }
+    }
+    let work = "local all = redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 's', '>') \
+                return tostring(#all[1][2])";
+    let delivered: usize = redis.ask(&["EVAL", work, "0"]).await.unwrap().parse().unwrap();
+    assert!((1..ENTRIES).contains(&delivered), "{delivered}");
+    redis.ask(&["SCRIPT", "LOAD", "return 1"]).await.unwrap();
+    // Each write is an entry, in which a keyspace above its max memory would shrink.
+    redis.ask(&["DEL", "none"]).await.unwrap();
+    assert_eq!(redis.ask(&["GET", "lock"]).await.unwrap(), "token");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_cluster_takes_the_policy_of_a_backup() {
     let (source, target) = tokio::join!(limited(), limited());
     let file = source.home().join("backup").display().to_string();

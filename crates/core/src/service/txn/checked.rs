@@ -82,6 +82,11 @@ impl<'a> CheckedTxn<'a> {
         self.value_limit().check_elements(count).map_err(|error| self.abort(error))
     }
 
+    /// As [`OptimisticTxn::metadata_capacity`].
+    pub fn metadata_capacity(&self) -> usize {
+        usize::try_from(self.txn.metadata_capacity()).unwrap_or(usize::MAX)
+    }
+
     /// As [`OptimisticTxn::uses_keys`].
     pub fn uses_keys(&self) -> bool {
         self.txn.uses_keys()
