@@ -7,13 +7,14 @@ import os
 import random
 from collections import defaultdict
 from collections.abc import Iterator
+from pathlib import Path
 
 import compare
 import pytest
 from harness import tools
 from harness.fixtures import directory, new_nodes
 from harness.resp import Client
-from harness.servers import Redis
+from harness.servers import Larder, Redis
 
 pytestmark = pytest.mark.lane("redis", "others")
 
@@ -126,6 +127,24 @@ def test_events_have_the_names_of_redis(both: list[Pair]) -> None:
         assert ours == theirs or sent == FLUSH, label
         names.update(*theirs.values())
     print(f"{SEQUENCES * STEPS} steps, with {len(names)} events: {' '.join(sorted(names))}")
+
+
+def test_rare_events_have_the_names_of_redis(both: list[Pair]) -> None:
+    """Random commands seldom find the keys and members that these need."""
+    lines = """RPUSH l a b a; LINSERT l AFTER b c; LREM l 0 a; SADD s a b; SINTERSTORE t s s;
+        SUNIONSTORE t s none; SDIFFSTORE t s none; SDIFFSTORE t s s; ZADD z 1 a 2 b; ZREM z a;
+        ZINTERSTORE y 1 z; ZDIFFSTORE y 1 z; ZRANGESTORE y z 0 -1; ZREMRANGEBYSCORE z 0 9;
+        GEOADD g 1 1 a; GEOSEARCHSTORE y g FROMMEMBER a BYRADIUS 1 km; HSET h f 1;
+        HPEXPIRE h 100 FIELDS 1 f"""
+    found = []
+    for pair in both:
+        listener, events = Client(pair.address), []
+        listener.call("PSUBSCRIBE", "__keyevent@0__:*")
+        pair.writer.pipeline([line.split() for line in lines.split(";")])
+        while events[-1:] != [[b"__keyevent@0__:del", b"h"]]:
+            events.append(listener.read()[2:])
+        found.append(events)
+    assert found[0] == found[1]
 
 
 def test_watch_aborts_whenever_that_of_redis_does(both: list[Pair]) -> None:
@@ -247,3 +266,19 @@ def test_small_sets_of_integers_are_sorted(both: list[Pair]) -> None:
         pair.writer.pipeline([["SADD", "a", *numbers], ["SADD", "b", *numbers[:99]]])
     ours, theirs = (pair.reader.pipeline(reads) for pair in both)
     assert ours == theirs
+
+
+def test_watch_and_events_of_a_database_on_another_shard(binary: str, home: Path) -> None:
+    with Larder(binary, home / "larder") as larder:
+        reader, writer, listener = (larder.connect() for _ in range(3))
+        listener.call("SUBSCRIBE", "__keyspace@1__:key")
+        for client in reader, writer:
+            client.call("SELECT", 1)
+        for queued in ["SET", "out", 1], ["APPEND", "out", 1], ["XLEN", "none"]:
+            for key in "other", "key":
+                reader.call("WATCH", "key")
+                writer.call("APPEND", key, 1)
+                writer.call("DEL", key)
+                reply = reader.pipeline([["MULTI"], queued, ["EXEC"]])[-1]
+                assert reply is None if key == "key" else isinstance(reply, list), (queued, reply)
+            assert [listener.read()[2] for _ in range(2)] == [b"append", b"del"]
