@@ -247,15 +247,15 @@ fn a_lock_that_a_pipeline_releases_and_takes_again_is_young() {
         };
         let mut lock = write("lock", 1, true);
         assert!(run(&mut machine, 0, lock.clone()));
-        fill(&mut machine, 0..176, false);
-        fill(&mut machine, 176..198, true);
+        fill(&mut machine, 0..179, false);
+        fill(&mut machine, 179..199, true);
         if let (true, Operation::Set { condition, .. }) = (is_lock, &mut lock) {
             *condition = larder_state::Condition::IfAbsent;
         }
         let key = "lock".into();
         let release = Operation::Delete { key, if_version: None, return_previous: false };
         assert!(run(&mut machine, 0, Operation::Batch(vec![release, lock])));
-        fill(&mut machine, 198..216, true);
+        fill(&mut machine, 199..215, true);
         assert_eq!(has(&machine, 0, "lock"), is_lock);
     }
 }

@@ -99,8 +99,8 @@ fn merge<'a>(
     })
 }
 
-/// The allowances with which to look for victims, in turn. Young keys go last. Under `volatile` they
-/// go only if the data shrink to a lowered limit: stream metadata, scripts and the allocator's
+/// The allowances with which to look for victims, in turn. Young keys go last. Under `volatile`
+/// they go only if the data shrink to a lowered limit: stream metadata, scripts and the allocator's
 /// surcharge may also take a keyspace above its cap.
 pub(crate) fn young_last(
     allowance: u64,
