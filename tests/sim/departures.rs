@@ -13,8 +13,8 @@ use super::{
 };
 use crate::shards::departing::{Link, Meanwhile, POPS};
 
-const MEANWHILE: [Meanwhile; 4] =
-    [Meanwhile::Nothing, Meanwhile::QueueExpires, Meanwhile::QueueIsDeleted, Meanwhile::NodeStops];
+const FATES: [Meanwhile; 3] =
+    [Meanwhile::Nothing, Meanwhile::QueueExpires, Meanwhile::QueueIsDeleted];
 
 /// The installation must have no fault, and no keyspace may move. The caller heals it afterwards.
 pub async fn judge(rig: &mut Rig, target: &Target) {
@@ -25,19 +25,18 @@ pub async fn judge(rig: &mut Rig, target: &Target) {
         follower: &nodes[follower],
         database: target.keyspace,
     };
-    let (meanwhile, pops) = (pick(&MEANWHILE), (pick(&POPS), pick(&[1, 1, 50])));
-    report(format!("Departures at node {follower} of shard {}: {meanwhile:?}", target.shard));
+    let pops = || (pick(&POPS), pick(&[1, 50]));
+    report(format!("Departures at node {follower} of shard {}", target.shard));
     let installs = milestones::count(&rig.all, Milestone::Install);
     let verdicts = [
         link.break_during(pick(&POPS), random()).await,
         link.reconnect().await,
-        link.give_up(pops, meanwhile, random()).await,
+        link.give_up(pops(), pick(&FATES), random()).await,
+        link.give_up(pops(), Meanwhile::NodeStops, random()).await,
     ];
-    if meanwhile == Meanwhile::NodeStops {
-        // The client may have given up before the signal.
-        link.follower.terminate();
-        rig.terminated.insert((target.shard, follower));
-    }
+    // The last worker may not have got as far as the signal.
+    link.follower.terminate();
+    rig.terminated.insert((target.shard, follower));
     // A snapshot hides the outcomes of writes, and deletions.
     if milestones::count(&rig.all, Milestone::Install) == installs {
         for verdict in verdicts.into_iter().flatten() {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use rand::random;
+use rand::{random, random_range};
 use tokio::time::timeout;
 
 use super::{
@@ -94,7 +94,8 @@ impl Link<'_> {
         let mut worker = Some(worker).filter(|_| half_closes);
         if meanwhile == Meanwhile::NodeStops {
             self.follower.terminate();
-            endure(4 * POLL).await;
+            // Mostly longer than the node's other connections take to close.
+            endure(Duration::from_millis(random_range(200..3000))).await;
         }
         self.set_replies(Way::Open);
         stalled?;
