@@ -91,7 +91,7 @@ impl Link<'_> {
         };
         let stalled = stalled.await;
         worker.half_close().await;
-        let mut worker = Some(worker).filter(|_| half_closes);
+        let mut worker = half_closes.then_some(worker);
         if meanwhile == Meanwhile::NodeStops {
             self.follower.terminate();
             // Mostly longer than the node's other connections take to close.
