@@ -12,6 +12,7 @@
 //! | 1 | [`admission`] | admission control: all limits on connections, memory and CPU time |
 //! | 1 | [`net`] | connections in both directions |
 //! | 1 | [`credentials`] | certificates and tokens, kept up to date with their directory |
+//! | 1 | `retries` | lets a protocol refuse the retries of a client that has left |
 //! | 2 | [`backup`] | the file of a backup: its format, how it is written and read |
 //! | 2 | [`raft`] | joins `state` and `store` through openraft: proposals, reads, peers. Nothing else names openraft |
 //! | 3 | [`service`] | the `Cache` trait: run a request here, on the leader, or on another shard |
@@ -31,7 +32,7 @@
 //! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `terms` |
 //! | `crates/state` | `state`, `backup` | `base` |
 //! | `crates/store` | `store`, `history` | `base` |
-//! | `crates/core` | `admission`, `net`, `credentials`, `raft`, `service`, and the rest of layer 0 | all above |
+//! | `crates/core` | `admission`, `net`, `credentials`, `retries`, `raft`, `service`, and the rest of layer 0 | all above |
 //! | `crates/redis` | `api::redis` | `core` |
 //! | `crates/cli` | `bench`, and the commands of `cmd` that are clients of a cluster | `core`, `redis` |
 

@@ -168,6 +168,10 @@ impl Wire {
         let _ = timeout(delay, changes.changed()).await;
         match way {
             Way::Lossy(_) => Err(io::ErrorKind::ConnectionReset.into()),
+            // A wire that loses everything also loses what has waited on it.
+            Way::Cut if *changes.borrow() == Way::Lossy(1000) => {
+                Err(io::ErrorKind::ConnectionReset.into())
+            }
             _ => Ok(()),
         }
     }

@@ -41,6 +41,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("net", 1),
     ("history", 1),
     ("credentials", 1),
+    ("retries", 1),
     ("backup", 2),
     ("raft", 2),
     ("service", 3),

@@ -16,6 +16,7 @@ pub mod net;
 pub mod observe;
 pub mod proto;
 pub mod raft;
+pub mod retries;
 pub mod service;
 pub mod shortcuts;
 

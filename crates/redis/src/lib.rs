@@ -48,8 +48,8 @@ mod session;
 mod values;
 
 use larder_core::{
-    admission, context, error, finishing, latch, memory, net, observe, planted, proto, service,
-    shortcuts, state, threshold, time,
+    admission, context, error, finishing, latch, memory, net, observe, planted, proto, retries,
+    service, shortcuts, state, threshold, time,
 };
 
 pub use documentation::{documentation, waiting_commands};

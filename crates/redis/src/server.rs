@@ -163,23 +163,25 @@ async fn run(listeners: Listeners, deps: Deps, shutdown: BoxFuture<'static, ()>)
         let run = remote::proxy_session::run;
         async move { run(node?, command, caller, connection, work, ctx).await }.boxed()
     }));
-    let shutdown = shutdown.shared();
+    let stop_begun = shutdown.map(|()| Instant::now()).shared();
     let serve = |listener: Option<TcpListener>, kind| {
         let protocol = Redis(Arc::clone(&node), kind);
-        let served = listener.map(|one| net::serve(one, port.clone(), protocol, shutdown.clone()));
+        let shutdown = stop_begun.clone().map(drop);
+        let served = listener.map(|one| net::serve(one, port.clone(), protocol, shutdown));
         OptionFuture::from(served)
     };
     let topology = node.topology.as_ref().map(|topology| topology.follow(&*node.cluster));
     // The background tasks never end. They are dropped once both ports have shut down.
     tokio::select! {
         _ = async { join!(serve(usual, Port::Usual), serve(of_cluster, Port::CLUSTER)) } => {}
+        () = stop_begun.clone().then(|begun| node.give_up_on_pops(begun, port.drain)) => {}
         Some(()) = OptionFuture::from(topology) => {}
         () = node.measure() => {}
         () = node.stalls.watch() => {}
         () = node.trim() => {}
         () = node.channels.all_subscriptions.tell(&*node.cluster) => {}
     }
-    node.finish_pops(port.drain).await;
+    node.finish_pops(stop_begun.peek().copied().unwrap_or_else(Instant::now), port.drain).await;
 }
 
 /// The protocol on one of the ports.

@@ -10,7 +10,11 @@ use std::{
 };
 
 use futures::FutureExt;
-use larder::{api::grpc::Limits, error::Error};
+use larder::{
+    api::grpc::Limits,
+    error::Error,
+    state::{Found, Position, Query, WatchedRange},
+};
 use socket2::SockRef;
 use tokio::{
     io::AsyncReadExt,
@@ -33,6 +37,13 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     while !holds() {
         assert!(begun.elapsed() < PATIENCE, "{what}");
         yield_now().await;
+    }
+}
+
+/// Advances the clock in small steps, so that one timer can start the next.
+async fn pass(time: Duration) {
+    for _ in 0..200 {
+        advance(time / 200).await;
     }
 }
 
@@ -225,6 +236,23 @@ async fn a_client_that_sends_without_a_pause_may_close_its_side_at_the_end() {
     server.stop().await;
 }
 
+/// Among the commands of another client: so many writes that the history loses all earlier ones.
+const FLOOD: &str = "FLOOD";
+
+async fn flood(cache: &MachineCache, client: &mut Client, before_pop: u64) {
+    let after = Some(Position::after(before_pop));
+    let query = Query::Changes { ranges: [WatchedRange::default()].into(), after };
+    let reaches_back =
+        || !matches!(cache.machine.lock().unwrap().read(&query).found, Found::Compacted { .. });
+    assert!(reaches_back());
+    cache.set_budget(1 << 20);
+    let write = format!("SET flood {}", "x".repeat(10_000));
+    for _ in 0..20 {
+        client.ask(&write, "+OK").await;
+    }
+    assert!(!reaches_back());
+}
+
 /// A worker gives up on `pops` from a list `a b c` with a TTL of 100 s. Before its node notices,
 /// another client runs commands, and then so many milliseconds pass. Returns the list and its TTL
 /// after the node has stopped, and how many writes have put jobs back.
@@ -237,7 +265,13 @@ async fn after_giving_up(pops: &str, meanwhile: &[&str], ms: i64) -> (String, us
     worker.send(format!("{pops}\r\n").as_bytes()).await;
     until("the pop is applied", || cache.revision() > before).await;
     for command in meanwhile {
-        assert!(!other.reply(command).await.starts_with('-'), "{command}");
+        match *command {
+            FLOOD => flood(&cache, &mut other, before).await,
+            _ => {
+                let reply = other.reply(command).await;
+                assert!(!reply.starts_with('-'), "{command}: {reply}");
+            }
+        }
     }
     cache.pass(ms);
     pause();
@@ -257,7 +291,7 @@ async fn after_giving_up(pops: &str, meanwhile: &[&str], ms: i64) -> (String, us
 
 #[tokio::test]
 async fn a_job_shares_the_fate_of_its_key() {
-    let cases: [(&[&str], i64, &str); 12] = [
+    let cases: [(&[&str], i64, &str); 16] = [
         (&[], 0, "a b c :100"),
         (&["RPOP list 2"], 40_000, "a :60"),
         (&["EXPIRE list 500"], 200_000, "a b c :300"),
@@ -269,6 +303,10 @@ async fn a_job_shares_the_fate_of_its_key() {
         (&["DEL list", "RPUSH list d"], 0, "d :-1"),
         (&["RPOP list 2", "DEL list"], 0, ":-2"),
         (&["RPOP list 2", "FLUSHDB"], 0, ":-2"),
+        (&["EXPIRE list 0"], 0, ":-2"),
+        (&["RPOP list 2", "EXPIREAT list 1"], 0, ":-2"),
+        (&["EXPIRE list 0 NX"], 0, "a b c :100"),
+        (&["EXPIREAT list 99999999999", "EXPIRE list 50"], 0, "a b c :50"),
         (&["DEL other", "SELECT 1", "DEL list", "FLUSHDB"], 0, "a b c :100"),
     ];
     for pop in ["LPOP list", "BLPOP list 0", "LMPOP 1 list LEFT"] {
@@ -276,6 +314,34 @@ async fn a_job_shares_the_fate_of_its_key() {
             let (found, _) = after_giving_up(pop, meanwhile, ms).await;
             assert_eq!(found, expected, "{pop}, {meanwhile:?}, {ms} ms");
         }
+    }
+    for (meanwhile, ms, expected) in cases {
+        let (found, _) = after_giving_up("LPOP list", &[meanwhile, &[FLOOD]].concat(), ms).await;
+        assert_eq!(found, expected, "{meanwhile:?}, {ms} ms, without a history");
+    }
+}
+
+#[tokio::test]
+async fn a_job_stays_away_if_a_script_has_deleted_its_key() {
+    for (pop, call) in [
+        ("LPOP list 3", "'DEL', KEYS[1]"),
+        ("LPOP list 3", "'UNLINK', KEYS[1]"),
+        ("BLPOP list 0", "'EXPIRE', KEYS[1], 0"),
+    ] {
+        let script = format!("EVAL \"return redis.call({call})\" 1 list");
+        assert_eq!(after_giving_up(pop, &[&script], 0).await, (":-2".into(), 0), "{call}");
+    }
+}
+
+#[tokio::test]
+async fn a_job_goes_back_if_its_key_was_renamed_or_replaced() {
+    for (meanwhile, expected) in [
+        (&["RENAME list other"][..], "a :100"),
+        (&["RPUSH other d", "SORT other ALPHA STORE list"], "a d :-1"),
+        // Storing an empty result is a deletion.
+        (&["SORT none STORE list"], ":-2"),
+    ] {
+        assert_eq!(after_giving_up("LPOP list", meanwhile, 0).await.0, expected, "{meanwhile:?}");
     }
 }
 
@@ -287,9 +353,66 @@ async fn the_pops_of_a_pipeline_go_back_in_one_write_unless_it_deletes_their_key
         ("LPOP list 3\r\nDEL list", ":-2", 0),
         ("LPOP list\r\nDEL list\r\nRPUSH list d", "d :-1", 0),
         ("DEL list\r\nRPUSH list d\r\nLPOP list", "d :-1", 1),
+        ("RPUSH from d\r\nDEL list\r\nLMOVE from list LEFT LEFT\r\nRPOP list", "d :-1", 1),
+        ("LPOP list\r\nPEXPIRE list 0", ":-2", 0),
     ] {
         assert_eq!(after_giving_up(pops, &[], 0).await, (expected.into(), writes), "{pops}");
     }
+}
+
+#[tokio::test]
+async fn a_job_expires_with_its_key_although_its_pipeline_has_filled_that_again() {
+    for (pops, expected) in [
+        ("LPOP list 3\r\nRPUSH list d", "d :-1"),
+        ("LPOP list 3\r\nRPUSH list d e\r\nLPOP list", "d e :-1"),
+    ] {
+        assert_eq!(after_giving_up(pops, &[], 100_000).await.0, expected, "{pops}");
+    }
+}
+
+#[tokio::test]
+async fn a_graceful_stop_waits_for_a_pop_beyond_the_drain_time() {
+    for (pop, leaves) in
+        ["LPOP list", "LMPOP 1 list LEFT"].into_iter().flat_map(|pop| [(pop, true), (pop, false)])
+    {
+        let limits = Limits { drain: LONG, ..Limits::default() };
+        let mut server = Server::start_with(MachineCache::open(), limits).await;
+        let mut worker = Client::new(&server).await;
+        worker.ask("RPUSH list job", ":1").await;
+        let (cache, before) = (Arc::clone(&server.cache), server.cache.revision());
+        let hold = cache.hold_next_reply();
+        worker.send(format!("{pop}\r\n").as_bytes()).await;
+        until("the pop is applied", || cache.revision() > before).await;
+        if leaves {
+            SockRef::from(&worker.0).shutdown(Shutdown::Write).unwrap();
+        }
+        server.begin_stop();
+        pause();
+        pass(10 * LONG).await;
+        resume();
+        drop(hold);
+        let mut reply = String::new();
+        worker.0.read_to_string(&mut reply).await.unwrap();
+        drop(worker);
+        server.stop().await;
+        let fate = (reply.contains("\r\njob\r\n"), put_backs(&cache));
+        assert_eq!(fate, (!leaves, leaves.into()), "{pop}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn a_graceful_stop_ends_although_a_pop_never_does() {
+    let mut server = Server::start_with(MachineCache::gated(), Limits::default()).await;
+    let mut worker = Client::new(&server).await;
+    worker.send(b"LPOP list\r\n").await;
+    until("the pop begins", || *server.cache.entered.borrow() == 1).await;
+    pause();
+    server.begin_stop();
+    pass(PATIENCE + LONG).await;
+    let is_closed = || server.metrics.encode().contains("larder_redis_connections_open 0");
+    until("the connection ends", is_closed).await;
+    resume();
+    server.stop().await;
 }
 
 #[tokio::test]

@@ -94,9 +94,11 @@ impl MachineCache {
 
     fn apply(&self, command: Command) -> Applied {
         let mut machine = self.machine.lock().unwrap();
-        let deletions = self.deletions.among(std::slice::from_ref(&command));
+        let mut watched = self.deletions.among(std::slice::from_ref(&command));
+        watched.look(&machine);
         let mut applied = apply(&mut machine, self.clock.load(Ordering::SeqCst), vec![command]);
-        self.deletions.applied(deletions, &applied);
+        watched.look(&machine);
+        self.deletions.applied(watched, &applied);
         self.released.send_modify(|released| *released += machine.take_released());
         applied.remove(0)
     }

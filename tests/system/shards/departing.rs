@@ -145,6 +145,31 @@ impl Link<'_> {
         Some(ensure(found == "new", format!("a client that has left has written {found}")))
     }
 
+    /// A client gives up on a write that does not reach the leader, and writes there instead. Then
+    /// the follower's connections break, and it must not send the first write again.
+    pub async fn break_after_leaving(&self, write: &str) -> Verdict {
+        let (mut other, mut client) = self.clients().await?;
+        let key = format!("departing:{}", random::<u64>());
+        let requests = self.network.wire(self.follower.ordinal, self.leader.ordinal);
+        requests.set(Way::Cut);
+        client.send(&write.replace("KEY", &key)).await;
+        endure(STALL).await;
+        let is_stalled = client.read().now_or_never().is_none();
+        client.half_close().await;
+        let written = other.try_ask(&format!("SET {key} new")).await;
+        requests.set(Way::Lossy(1000));
+        endure(2 * POLL).await;
+        requests.set(Way::Open);
+        (is_stalled && written? == "OK").then_some(())?;
+        let reply = client.next().await?.to_string();
+        (!reply.starts_with("-OUTCOMEUNKNOWN")).then_some(())?;
+        let found = other.try_ask(&format!("GET {key}")).await?;
+        Some(ensure(
+            found == "new" && reply.starts_with("-TRYAGAIN"),
+            format!("{write} of a client that has left gets {reply}, and leaves {found}"),
+        ))
+    }
+
     /// The follower's connections break while a pop, or its reply, is on its way. The worker must
     /// get its job soon, and only that one.
     pub async fn break_during(&self, pop: &str, loses_reply: bool) -> Verdict {

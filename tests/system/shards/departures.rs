@@ -70,6 +70,15 @@ async fn the_write_of_a_client_that_went_elsewhere_does_not_begin() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_write_of_a_client_that_went_elsewhere_is_not_sent_again() {
+    let stage = Stage::start().await;
+    // They take the log, the leader's batch, and a route of their own.
+    for write in ["SET KEY old", "APPEND KEY old", "FLUSHDB"] {
+        stage.play(async |link| link.break_after_leaving(write).await).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_broken_connection_to_the_leader_delays_no_pop() {
     let stage = Stage::start().await;
     for (pop, loses_reply) in POPS.into_iter().flat_map(|pop| [(pop, false), (pop, true)]) {

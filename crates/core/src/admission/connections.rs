@@ -505,8 +505,8 @@ impl Connection {
     }
 
     /// While this is set, the port does not drop the connection's work, because that would lose a
-    /// popped job. The protocol must then heed [`Self::cut`] itself. A port that closes still drops
-    /// the work at the end of its drain time.
+    /// popped job. The protocol must then heed [`Self::cut`] itself. A port that closes waits
+    /// beyond its drain time, until its own future is dropped.
     pub fn defer_cut(&self, defers: bool) {
         self.defers_cut.store(defers, Relaxed);
     }

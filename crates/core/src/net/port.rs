@@ -3,7 +3,8 @@
 //!
 //! The caller owns the socket and the stop signal. At the shutdown the port accepts no more
 //! connections, sends GOAWAY on the open ones, finishes the requests in flight, and lets the
-//! clients read the answers (`linger`). All of this takes at most [`Options::drain`].
+//! clients read the answers (`linger`). All of this takes at most [`Options::drain`], unless a
+//! connection [defers its cut](Connection::defer_cut). The caller bounds that wait.
 //!
 //! # Terms
 //! `admission` decides when a single connection must go. A connection that *ends* finishes its
@@ -330,7 +331,10 @@ async fn serve_requests(
             time::sleep(SHORT_DRAIN_TIMEOUT).await;
         };
         let late = async {
-            drop(timeout_at(deadline, distrusted).await);
+            tokio::select! {
+                () = drained => {}
+                _ = timeout_at(deadline, distrusted) => {}
+            }
             if connection.defers_cut() {
                 connection.cut_off(LATE);
                 connection.may_drop().await;
@@ -339,7 +343,6 @@ async fn serve_requests(
         tokio::select! {
             biased;
             done = http => ended = Some(done),
-            () = Box::pin(drained) => {}
             () = Box::pin(late) => {}
         }
     }

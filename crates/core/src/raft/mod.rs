@@ -101,7 +101,7 @@ pub use storage::replay::{Replayed, replay};
 pub use storage::state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
 pub use transactions::applied_messages::{AppliedMessages, Delivered};
 pub use transactions::committed_messages::{Committed, CommittedMessages};
-pub use transactions::deletions::{DeletionWatch, Deletions, PendingDeletion};
+pub use transactions::deletions::{DeletionWatch, Deletions, WatchedWrites};
 pub use transactions::kept_outcomes::{
     FIRST_FORWARDED, KeptOutcome, KeptOutcomes, Verdict, number_forwarded,
 };

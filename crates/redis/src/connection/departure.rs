@@ -3,8 +3,8 @@
 //! A closed socket alone does not tell. The client may have closed only its side and still read, as
 //! `nc` does, or may have sent its writes without caring for the replies. But a client that closes
 //! after a long wait has given up, and may be at another node by now. So a client has *left* once
-//! its socket is closed and its command is over a second old. Then no further command begins, and
-//! the elements of a pop go back.
+//! its socket is closed and its command is over a second old. Then no further command begins, none
+//! is retried (`retries`), and the elements of a pop go back.
 //!
 //! # The age of a command
 //! A command may wait in the socket, and the kernel does not tell for how long. So the age counts

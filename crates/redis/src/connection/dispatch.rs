@@ -4,7 +4,7 @@
 //! for the log, and `for_leader` commands for the leader's batch. To *settle* is to execute the
 //! waiting commands and write their replies. `begin` settles before a command that runs alone.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 
@@ -242,7 +242,7 @@ impl Handler<'_> {
                 // INFO shows the commands before it.
                 self.timer.flush(&self.client);
                 self.timer.start();
-                let reply = match self.check_present() {
+                let reply = match self.wire.check_present() {
                     Ok(()) => run(&mut self.client, arguments),
                     Err(error) => Err(error.into()),
                 };
@@ -263,7 +263,7 @@ impl Handler<'_> {
                 if !self.begin().await? {
                     return Ok(None);
                 }
-                let reply = self.client.run_steps(run, arguments).await;
+                let reply = self.wire.attend(pin!(self.client.run_steps(run, arguments))).await;
                 if let Some(mut work) = self.client.work_of_reply.take() {
                     self.take_permit(&mut work, &reply);
                 }
@@ -289,7 +289,8 @@ impl Handler<'_> {
         if !self.begin().await? {
             return Ok(true);
         }
-        let Some(reply) = Box::pin(call.run(&mut self.client)).await else { return Ok(false) };
+        let reply = self.wire.attend(Box::pin(call.run(&mut self.client)).as_mut()).await;
+        let Some(reply) = reply else { return Ok(false) };
         self.node.metrics.redis.routed(RedisRoute::CachedCall, 1);
         self.answer(reply).await.map(|()| true)
     }

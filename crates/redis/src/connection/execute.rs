@@ -7,7 +7,7 @@
 
 use std::pin::pin;
 
-use super::{Handler, departure::has_left_error, ends::End};
+use super::{Handler, ends::End};
 use crate::{
     admission::{WorkQuota, run_with_restarts},
     error::Error,
@@ -19,7 +19,6 @@ use crate::{
     node::pacing,
     observe::RedisRoute,
     planning::plan::Plan,
-    planted::{self, Bug},
     protocol::reply::Reply,
     session::{caller::ReadModifyWrite, client::ReadIndex},
     state::Right,
@@ -56,7 +55,7 @@ impl Handler<'_> {
                 if self.pipeline.has_requests() {
                     self.settle_pipeline().await?;
                 }
-                if let Err(error) = self.check_present() {
+                if let Err(error) = self.wire.check_present() {
                     self.pipeline.push_reply(error.into());
                     return Ok(());
                 }
@@ -221,15 +220,9 @@ impl Handler<'_> {
         if self.client.pops && self.connection.is_cut() { Err(End::Left) } else { Ok(()) }
     }
 
-    /// Refuses the next command if the client has left.
-    pub(super) fn check_present(&mut self) -> Result<(), Error> {
-        let has_left = !planted::has(Bug::StaleCommands) && self.wire.has_left(false);
-        if has_left { Err(has_left_error()) } else { Ok(()) }
-    }
-
     /// Refuses the next commands on data if the client has left, or does not read.
     fn may_begin(&mut self) -> Result<(), Error> {
-        self.check_present()?;
+        self.wire.check_present()?;
         self.check_unread()
     }
 
@@ -247,7 +240,7 @@ impl Handler<'_> {
         self.wire.send().await?;
         self.check_cut()?;
         self.timer.start();
-        let Err(error) = self.check_present() else { return Ok(true) };
+        let Err(error) = self.wire.check_present() else { return Ok(true) };
         self.reply(error.into());
         Ok(false)
     }

@@ -40,7 +40,7 @@ use tokio::{
 };
 
 use super::{
-    departure::{Departure, is_closed_by_peer},
+    departure::{Departure, has_left_error, is_closed_by_peer},
     ends::End,
     spares::Spares,
     unsent_pops::UnsentPops,
@@ -56,7 +56,9 @@ use crate::{
     memory::{self, SocketCharge},
     net::Stream,
     node::{Node, clients::ClientHandle},
+    planted::{self, Bug},
     protocol::reply::{Output, Version},
+    retries,
 };
 
 /// How long a request may make no progress.
@@ -480,12 +482,26 @@ impl<'a> Wire<'a> {
         mut outcome: Pin<&mut impl Future<Output = T>>,
     ) -> T {
         if pops {
-            match Box::pin(timeout(POP_TIMEOUT, &mut outcome)).await {
+            match Box::pin(timeout(POP_TIMEOUT, self.attend(outcome.as_mut()))).await {
                 Ok(outcome) => return outcome,
                 Err(_) => Box::pin(self.give_up_on_pop()).await,
             }
         }
-        outcome.await
+        self.attend(outcome).await
+    }
+
+    /// Awaits the outcome of a command, which is not retried once its client has left.
+    pub(crate) fn attend<T>(
+        &mut self,
+        outcome: Pin<&mut impl Future<Output = T>>,
+    ) -> impl Future<Output = T> {
+        retries::checking(outcome, || self.check_present())
+    }
+
+    /// Refuses a command, or its next attempt, if the client has left.
+    pub(crate) fn check_present(&mut self) -> error::Result<()> {
+        let has_left = !planted::has(Bug::StaleCommands) && self.has_left(false);
+        if has_left { Err(has_left_error()) } else { Ok(()) }
     }
 
     async fn give_up_on_pop(&mut self) {

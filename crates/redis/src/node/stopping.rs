@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::Node;
@@ -25,6 +25,8 @@ use crate::{
 pub(crate) const NEEDS_QUORUM: &[u8] = b"NEEDS-QUORUM";
 /// How long that node may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the ports may take to close their connections after the drain time.
+const LAST_CLOSE: Duration = Duration::from_millis(500);
 /// How often a stopping node checks whether it may exit.
 const POLL: Duration = Duration::from_millis(20);
 
@@ -54,14 +56,28 @@ impl Node {
             && !self.pending_pops.has_finished.load(Relaxed)
     }
 
+    /// Whether a stop that has `begun` may still wait: after `drain` only with a quorum, and at
+    /// most a minute.
+    fn may_wait(&self, begun: Instant, drain: Duration) -> bool {
+        let patience = if self.cluster.is_cut_off() { drain } else { POP_TIMEOUT };
+        begun.elapsed() < patience && !planted::has(Bug::UnawaitedPutBacks)
+    }
+
+    /// Returns once a stop may wait no longer for the connections that have a pop in flight.
+    pub(crate) async fn give_up_on_pops(&self, begun: Instant, drain: Duration) {
+        // All other connections end at the drain time.
+        sleep_until(begun + drain + LAST_CLOSE).await;
+        while self.may_wait(begun, drain) {
+            sleep(POLL).await;
+        }
+        tracing::warn!("stopping before all pops have their results; their jobs may be lost");
+    }
+
     /// Waits for the pops of this node, and then for those of other nodes that are stopping. All
-    /// connections must have ended. After `drain`, waits only with a quorum, and at most a minute.
-    pub(crate) async fn finish_pops(&self, drain: Duration) {
-        let (begun, PendingPops { pops, has_finished }) = (Instant::now(), &self.pending_pops);
-        let may_wait = || {
-            let patience = if self.cluster.is_cut_off() { drain } else { POP_TIMEOUT };
-            begun.elapsed() < patience && !planted::has(Bug::UnawaitedPutBacks)
-        };
+    /// connections must have ended.
+    pub(crate) async fn finish_pops(&self, begun: Instant, drain: Duration) {
+        let PendingPops { pops, has_finished } = &self.pending_pops;
+        let may_wait = || self.may_wait(begun, drain);
         while !pops.is_closed() && may_wait() {
             sleep(POLL).await;
         }

@@ -441,7 +441,7 @@ impl StateMachine {
         // Apply consumes the commands, so first note what the notifications below need of them.
         let own_writes = self.shared.own_writes.among(commands);
         let forwarded = Forwarded::among(commands);
-        let deletions = self.shared.deletions.among(commands);
+        let mut watched = self.shared.deletions.among(commands);
         let to_keep = memory_to_keep(commands);
         let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
@@ -450,7 +450,9 @@ impl StateMachine {
             let mut machine = self.shared.write();
             let before = cfg!(debug_assertions).then(|| Progress::of(&machine));
             let begun = Instant::now();
+            watched.look(&machine);
             let outcomes = change.apply(&mut machine);
+            watched.look(&machine);
             self.shared.count_apply_time(begun.elapsed());
             if let Some(before) = before {
                 before.assert_kept_by(&machine);
@@ -481,7 +483,7 @@ impl StateMachine {
             let age = if leads { Duration::ZERO } else { self.age_of(clock) };
             outgoing.add(revision, &messages, leads.then_some(term), age);
         }
-        self.shared.deletions.applied(deletions, &outcomes);
+        self.shared.deletions.applied(watched, &outcomes);
         let reporting = self.shared.reporting.lock();
         self.shared.publish(&log_id);
         // After `publish`: a read that waits for the clock or for the stamped term must then find

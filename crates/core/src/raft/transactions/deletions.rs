@@ -3,7 +3,8 @@
 //!
 //! The state cannot tell that afterwards: a deleted list looks like a drained one, and deleting a
 //! missing key changes nothing. So the node looks at the commands that it applies, or forwards to
-//! another shard. It remembers a deletion only while a pop watches the key.
+//! another shard. It remembers a deletion only while a pop watches the key. For as long, it
+//! follows the key's deadline (`deadlines`).
 
 use std::{
     collections::{HashMap, HashSet},
@@ -13,7 +14,14 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::state::{Applied, Command, Operation, Outcome, PartitionSet, TxnOperation, partition};
+use super::deadlines::{Deadlines, Sighting};
+use crate::{
+    state::{
+        Applied, Command, Machine, Operation, Outcome, PartitionSet, TouchCondition, TtlChange,
+        TxnOperation, partition,
+    },
+    time::UnixMillis,
+};
 
 /// The most keys of one pop that are watched. Each takes memory, and time under a lock of apply.
 const MAX_KEYS: usize = 1024;
@@ -29,18 +37,46 @@ struct WatchedKey {
     watches: usize,
     /// By keyspace: the pops up to this revision precede a deletion.
     deleted: HashMap<u32, u64>,
+    /// By keyspace.
+    deadlines: HashMap<u32, Deadlines>,
 }
 
-/// The deletion of a watched key in a command that is about to be applied.
+/// What some commands that are about to be applied do with watched keys.
+#[derive(Debug, Default)]
+pub struct WatchedWrites {
+    commands: Vec<CommandSteps>,
+    /// By keyspace and key.
+    sightings: HashMap<(u32, Bytes), Sighting>,
+}
+
+impl WatchedWrites {
+    /// Looks up the keys. The node that applies the commands calls this before and after.
+    pub fn look(&mut self, machine: &Machine) {
+        for ((keyspace, key), sighting) in &mut self.sightings {
+            sighting.look(machine, *keyspace, key);
+        }
+    }
+}
+
 #[derive(Debug)]
-pub struct PendingDeletion {
+struct CommandSteps {
     /// The index of the command in its entry.
     index: usize,
     keyspace: u32,
-    key: Bytes,
     /// In a transaction, whether its conditions must hold or fail.
     branch: Option<bool>,
-    sequel: Sequel,
+    steps: Vec<(Bytes, Step)>,
+}
+
+/// What a write does with a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Deletes,
+    /// Changes its deadline. If that has no condition, a time that has passed deletes the key.
+    Retimes(Option<UnixMillis>),
+    Pops,
+    /// Any other write, which may add elements.
+    Fills,
 }
 
 /// What a command does with a key after it has deleted the key.
@@ -52,17 +88,23 @@ enum Sequel {
 }
 
 impl Deletions {
-    /// The deletions of watched keys among some commands.
-    pub fn among(&self, commands: &[Command]) -> Vec<PendingDeletion> {
-        let (watched, mut found) = (self.0.lock(), Vec::new());
+    /// The writes of watched keys among some commands.
+    pub fn among(&self, commands: &[Command]) -> WatchedWrites {
+        let (watched, mut found) = (self.0.lock(), WatchedWrites::default());
         if watched.is_empty() {
             return found;
         }
-        for (index, Command { keyspace, operation, .. }) in commands.iter().enumerate() {
+        for (index, &Command { keyspace, ref operation, .. }) in commands.iter().enumerate() {
             let mut add = |branch, writes: &mut dyn Iterator<Item = &Operation>| {
-                found.extend(deleted_by(writes, &watched).into_iter().map(|(key, sequel)| {
-                    PendingDeletion { index, keyspace: *keyspace, key, branch, sequel }
-                }));
+                let mut steps = Vec::new();
+                writes.for_each(|write| add_steps(write, &watched, &mut steps));
+                for (key, step) in steps.iter().filter(|(_, step)| *step != Step::Deletes) {
+                    let sighting = found.sightings.entry((keyspace, key.clone())).or_default();
+                    sighting.is_retimed |= matches!(step, Step::Retimes(_));
+                }
+                if !steps.is_empty() {
+                    found.commands.push(CommandSteps { index, keyspace, branch, steps });
+                }
             };
             match operation {
                 Operation::Batch(all) => add(None, &mut all.iter()),
@@ -76,15 +118,22 @@ impl Deletions {
         found
     }
 
-    /// Records the deletions that have taken effect. `outcomes` has one element for each command.
-    pub fn applied(&self, pending: Vec<PendingDeletion>, outcomes: &[Applied]) {
-        for PendingDeletion { index, keyspace, key, branch, sequel } in pending {
-            let Some(Applied { revision, outcome, .. }) = outcomes.get(index) else { continue };
+    /// Records the writes that have taken effect. `outcomes` has one element for each command.
+    pub fn applied(&self, writes: WatchedWrites, outcomes: &[Applied]) {
+        for ((keyspace, key), sighting) in writes.sightings {
+            if let Some(watched) = self.0.lock().get_mut(&key) {
+                watched.deadlines.entry(keyspace).or_default().add(&sighting);
+            }
+        }
+        for CommandSteps { index, keyspace, branch, steps } in writes.commands {
+            let Some(Applied { revision, clock, outcome }) = outcomes.get(index) else { continue };
             let has_effect = match outcome {
                 Outcome::Txn { succeeded, .. } => branch == Some(*succeeded),
                 other => !matches!(other, Outcome::Rejected(_)),
             };
-            if let Some(watched) = self.0.lock().get_mut(&key).filter(|_| has_effect) {
+            for (key, sequel) in deleted_by(steps, *clock).into_iter().filter(|_| has_effect) {
+                let mut all = self.0.lock();
+                let Some(watched) = all.get_mut(&key) else { continue };
                 // The pops of a command know only its last revision. If one of them follows the
                 // deletion, all go back.
                 let revision = revision.saturating_sub((sequel == Sequel::FillsAndPops).into());
@@ -99,37 +148,53 @@ fn write_of(step: &TxnOperation) -> Option<&Operation> {
     if let TxnOperation::Write(write) = step { Some(write) } else { None }
 }
 
-/// The watched keys that some writes delete.
-fn deleted_by(
-    writes: &mut dyn Iterator<Item = &Operation>,
+/// Adds what a write does with watched keys.
+fn add_steps(
+    write: &Operation,
     watched: &HashMap<Bytes, WatchedKey>,
-) -> Vec<(Bytes, Sequel)> {
-    let mut deleted = HashMap::new();
-    for write in writes {
-        // Only the first slice of a flush counts: later ones spare keys that were written since.
-        let (partitions, prefix) = match write {
-            Operation::DeleteSlice { prefix, up_to: 0, .. } => (PartitionSet::ALL, prefix),
-            Operation::DeleteSliceOf { partitions, prefix, up_to: 0, .. } => (*partitions, prefix),
-            Operation::Delete { key, if_version: None, .. } => {
-                deleted.extend(watched.get_key_value(key).map(|(key, _)| (key, Sequel::Nothing)));
-                continue;
-            }
-            _ => {
-                for key in write.keys() {
-                    let Some(sequel) = deleted.get_mut(key) else { continue };
-                    *sequel = match (*sequel, matches!(write, Operation::Take { .. })) {
-                        (Sequel::Nothing, false) => Sequel::Fills,
-                        (Sequel::Fills, true) => Sequel::FillsAndPops,
-                        (same, _) => same,
-                    };
-                }
-                continue;
-            }
-        };
+    steps: &mut Vec<(Bytes, Step)>,
+) {
+    let mut flush = |partitions: PartitionSet, prefix: &[u8]| {
         let is_flushed = |key: &&Bytes| key.starts_with(prefix) && partitions.has(partition(key));
-        deleted.extend(watched.keys().filter(is_flushed).map(|key| (key, Sequel::Nothing)));
+        steps.extend(watched.keys().filter(is_flushed).map(|key| (key.clone(), Step::Deletes)));
+    };
+    let step = match write {
+        // Only the first slice of a flush counts: later ones spare keys that were written since.
+        Operation::DeleteSlice { prefix, up_to: 0, .. } => return flush(PartitionSet::ALL, prefix),
+        Operation::DeleteSliceOf { partitions, prefix, up_to: 0, .. } => {
+            return flush(*partitions, prefix);
+        }
+        // A deletion with the name of another command, such as RENAME, does not count.
+        Operation::Named { write, .. } if !matches!(**write, Operation::Delete { .. }) => {
+            return add_steps(write, watched, steps);
+        }
+        Operation::Delete { if_version: None, .. } => Step::Deletes,
+        Operation::Touch { change: TtlChange::At(at), condition: TouchCondition::None, .. } => {
+            Step::Retimes(Some(*at))
+        }
+        Operation::Touch { .. } => Step::Retimes(None),
+        // A move fills its target, and its element never goes back.
+        Operation::Take { take, .. } if take.to.is_none() => Step::Pops,
+        _ => Step::Fills,
+    };
+    let keys = write.keys().filter_map(|key| watched.get_key_value(key));
+    steps.extend(keys.map(|(key, _)| (key.clone(), step)));
+}
+
+/// The keys that the steps of a command delete, if it is applied at this time.
+fn deleted_by(steps: Vec<(Bytes, Step)>, clock: UnixMillis) -> HashMap<Bytes, Sequel> {
+    let mut deleted = HashMap::new();
+    for (key, step) in steps {
+        let sequel = match (deleted.get(&key), step) {
+            (_, Step::Deletes) => Sequel::Nothing,
+            (_, Step::Retimes(Some(at))) if at <= clock => Sequel::Nothing,
+            (Some(Sequel::Nothing), Step::Fills) => Sequel::Fills,
+            (Some(Sequel::Fills), Step::Pops) => Sequel::FillsAndPops,
+            _ => continue,
+        };
+        deleted.insert(key, sequel);
     }
-    deleted.into_iter().map(|(key, sequel)| (key.clone(), sequel)).collect()
+    deleted
 }
 
 /// Watches the keys of some pops, until it is dropped.
@@ -162,6 +227,12 @@ impl DeletionWatch {
     pub fn is_deleted_after(&self, keyspace: u32, key: &[u8], revision: u64) -> bool {
         let all = self.all.0.lock();
         all.get(key).and_then(|key| key.deleted.get(&keyspace)).is_some_and(|at| *at >= revision)
+    }
+
+    /// The last deadline that the key of the pop at `revision` had, which may be none. `None` if
+    /// this node has not applied the pop, or has forgotten it.
+    pub fn deadline(&self, keyspace: u32, key: &[u8], revision: u64) -> Option<Option<UnixMillis>> {
+        self.all.0.lock().get(key)?.deadlines.get(&keyspace)?.at(revision)
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod applied_messages;
 pub(super) mod committed_messages;
+mod deadlines;
 pub(super) mod deletions;
 pub(super) mod fences;
 pub(super) mod kept_outcomes;

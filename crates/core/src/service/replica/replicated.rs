@@ -44,6 +44,7 @@ use crate::{
         Deletions, EncodedCommand, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult,
         WriteOutcome, error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
     },
+    retries::may_retry,
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
         Answer, Applied, Command, Compare, Cost, FEATURE_LEVEL, Found, MAX_BATCH_BYTES,
@@ -551,7 +552,8 @@ fn too_stale(age: Duration, limit: Duration) -> Error {
     ))
 }
 
-/// Waits before the next attempt, or returns the error if no time is left for one.
+/// Waits before the next attempt, or returns the error if no time is left for one. Also fails if
+/// the client has left by then.
 async fn pause(deadline: Instant, error: Error) -> Result<()> {
     if Instant::now() + RETRY_PAUSE >= deadline {
         return Err(match error {
@@ -564,7 +566,7 @@ async fn pause(deadline: Instant, error: Error) -> Result<()> {
     }
     let _step = step("wait for a leader");
     tokio::time::sleep(RETRY_PAUSE).await;
-    Ok(())
+    may_retry().await
 }
 
 #[async_trait]

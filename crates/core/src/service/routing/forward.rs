@@ -10,6 +10,7 @@ use super::{Router, link::Repeat, nearest::is_local_read, wire::decode};
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
+    retries::may_retry,
     service::{Consistency, Ctx, TxnResult, request::NO_KEYSPACE},
     state::{Command, Machine, PartitionSet, Query, is_database},
 };
@@ -159,6 +160,7 @@ impl Router {
                     break;
                 }
             }
+            may_retry().await?;
         }
         Ok(place?)
     }

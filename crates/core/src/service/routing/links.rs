@@ -27,6 +27,7 @@ use crate::{
     net::{Connector, DialTls, Resolver},
     observe::step,
     proto::link::{Call, ChangesAnswer, Member, Words, call::Request},
+    retries::may_retry,
     service::Ctx,
 };
 
@@ -291,7 +292,10 @@ impl Router {
                         Recovered::Unknown => return Err(unknown),
                     }
                 }
-                Err(Failed::Outdated(_)) if Instant::now() + 2 * RETRY_PAUSE < deadline => continue,
+                Err(Failed::Outdated(_)) if Instant::now() + 2 * RETRY_PAUSE < deadline => {
+                    may_retry().await?;
+                    continue;
+                }
                 Err(Failed::Outdated(error)) => return Err(error),
                 Err(Failed::NotSent(why) | Failed::Lost(why)) => why,
                 Err(Failed::Refused(Error::Unavailable(why))) => format!("{}: {why}", link.address),
@@ -310,6 +314,7 @@ impl Router {
             if has_failed {
                 sleep(RETRY_PAUSE).await;
             }
+            may_retry().await?;
         }
     }
 }

@@ -5,7 +5,7 @@
 //! node has seen a deletion of the key (`DeletionWatch`).
 //!
 //! A pop does not return the deadline, so that costs nothing on any route. The put-back finds it in
-//! the history that watches read.
+//! the history that watches read. If that no longer has the pop, the `DeletionWatch` knows it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -39,6 +39,8 @@ pub(super) struct PutBack {
     pub(super) end: End,
     /// The revision after the log command that had the pop.
     pub(super) revision: u64,
+    /// How many of the pops that go back have followed it in that command, from the same key.
+    pub(super) later_pops: usize,
     /// In the order in which they were popped.
     pub(super) elements: Vec<(Bytes, Score)>,
 }
@@ -62,6 +64,9 @@ pub(super) fn put_back(
 /// If the first attempt had no effect and may succeed later, another task repeats it. A full disk,
 /// for example, accepts a pop but no push.
 async fn put_back_to_key(mut pops: Vec<PutBack>) {
+    for of_command in pops.chunk_by_mut(|one, next| one.revision == next.revision) {
+        of_command.iter_mut().rev().zip(0..).for_each(|(pop, later)| pop.later_pops = later);
+    }
     if try_put_back(&mut pops).await.is_err() {
         tokio::spawn(async move {
             while try_put_back(&mut pops).await.is_err() {
@@ -93,8 +98,7 @@ async fn try_put_back(pops: &mut Vec<PutBack>) -> Result<()> {
     };
     pops.retain(|pop| history.allows(pop) || planted::has(Bug::UnconditionalPutBack));
     while let Some(last) = pops.last() {
-        let form =
-            |pop: &PutBack| (pop.value_type, pop.end, history.life_at(pop.revision).deadline);
+        let form = |pop: &PutBack| (pop.value_type, pop.end, history.deadline(pop));
         let (mut count, mut bytes) = (0, 0);
         let fitting = pops.iter().rev().take_while(|pop| {
             count += pop.elements.len();
@@ -103,7 +107,7 @@ async fn try_put_back(pops: &mut Vec<PutBack>) -> Result<()> {
         });
         let rest = pops.len() - fitting.count().max(1);
         let elements = pops[rest..].iter().flat_map(|pop| &pop.elements).rev().cloned();
-        let operation = last.operation(elements, history.life_at(last.revision).deadline);
+        let operation = last.operation(elements, history.deadline(last));
         // As the node itself, because the client may have lost its permissions.
         let ctx = Ctx { puts_back: true, pops: true, ..Ctx::default() };
         match last.writer.write(operation, &Guards::default(), ctx).await {
@@ -137,7 +141,9 @@ impl PutBack {
         let Some(deadline) = deadline.filter(|_| !planted::has(Bug::UnconditionalPutBack)) else {
             return edit;
         };
-        let (change, condition) = (TtlChange::At(deadline), TouchCondition::None);
+        // The condition always holds. Without one, a deadline that has just passed would count as
+        // a deletion, and keep the jobs of other pops away.
+        let (change, condition) = (TtlChange::At(deadline), TouchCondition::IfLasting);
         let touch = Operation::Touch { key: key.clone(), change, condition, return_value: false };
         Operation::Txn(Txn {
             compares: vec![Compare { key: key.clone(), test: Test::Exists(false) }],
@@ -162,6 +168,8 @@ struct KeyLife {
 struct KeyHistory {
     keyspace: Option<u32>,
     lives: Vec<KeyLife>,
+    /// The revision of each pop from the key, and the index of its life.
+    pops: Vec<(u64, usize)>,
     /// The revision of the last flush of the whole keyspace.
     cleared: u64,
     /// The replicated clock of the key's shard.
@@ -202,7 +210,7 @@ impl KeyHistory {
             let key = std::slice::from_ref(key);
             let heads = frontend.heads(keyspace, key, Consistency::Linearizable, ctx).await?;
             let deadline = heads.into_iter().flatten().find_map(|head| head.deadline);
-            history.lives.push(KeyLife { deadline, ..KeyLife::default() });
+            history.lives.push(KeyLife { first_revision: u64::MAX, deadline, has_ended: false });
         }
         // The clock of a shard stands still between its writes.
         let date = frontend.ttl_clock(UnixMillis::default()).0 + frontend.date_ahead_ms();
@@ -217,6 +225,10 @@ impl KeyHistory {
             return;
         }
         let current = self.lives.pop_if(|last| !last.has_ended);
+        if change.event_names().any(|name| matches!(name, "lpop" | "rpop" | "zpopmin" | "zpopmax"))
+        {
+            self.pops.push((revision, self.lives.len()));
+        }
         self.lives.push(KeyLife {
             first_revision: current.map_or(revision, |life| life.first_revision),
             has_ended: after.is_none(),
@@ -224,17 +236,29 @@ impl KeyHistory {
         });
     }
 
-    /// The life in which the pop at `revision` ran, or the first one that the history still has.
-    fn life_at(&self, revision: u64) -> KeyLife {
-        let later = self.lives.partition_point(|life| life.first_revision <= revision);
-        self.lives.get(later.saturating_sub(1)).copied().unwrap_or_default()
+    /// The last deadline of the life in which a pop ran.
+    fn deadline(
+        &self,
+        &PutBack { ref writer, ref key, revision, later_pops, .. }: &PutBack,
+    ) -> Option<UnixMillis> {
+        // The pop's command may have drained the key, and filled it again.
+        let pops = &self.pops[..self.pops.partition_point(|(at, _)| *at <= revision)];
+        let life = pops.iter().nth_back(later_pops).map(|(_, life)| *life).or_else(|| {
+            // Below feature level 8, a change does not name its command.
+            self.lives.partition_point(|life| life.first_revision <= revision).checked_sub(1)
+        });
+        let watch = writer.deletions.as_deref().zip(self.keyspace).filter(|_| life.is_none());
+        let noted = watch.and_then(|(watch, id)| watch.deadline(id, key, revision));
+        // Otherwise the first life that is known has to do.
+        noted.unwrap_or_else(|| self.lives.get(life.unwrap_or(0))?.deadline)
     }
 
     /// Whether the elements of a pop go back.
-    fn allows(&self, PutBack { writer, key, revision, .. }: &PutBack) -> bool {
+    fn allows(&self, pop: &PutBack) -> bool {
+        let PutBack { writer, key, revision, .. } = pop;
         let watch = writer.deletions.as_deref().zip(self.keyspace);
         self.cleared <= *revision
-            && self.life_at(*revision).deadline.is_none_or(|deadline| deadline > self.now)
+            && self.deadline(pop).is_none_or(|deadline| deadline > self.now)
             && !watch.is_some_and(|(watch, id)| watch.is_deleted_after(id, key, *revision))
     }
 }

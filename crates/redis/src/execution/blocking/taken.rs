@@ -123,7 +123,15 @@ impl Writer {
         // An element that was moved is in the other list.
         let put_back = (take.to.is_none() && !picked.elements.is_empty()).then(|| {
             let (end, elements) = (take.from.unwrap_or(End::Last), picked.elements.clone());
-            PutBack { writer: self, key: key.clone(), value_type, end, revision, elements }
+            PutBack {
+                writer: self,
+                key: key.clone(),
+                value_type,
+                end,
+                revision,
+                later_pops: 0,
+                elements,
+            }
         });
         Taken { key, revision, picked, put_back }
     }
