@@ -73,6 +73,8 @@ pub(super) struct Pool {
     routes: Mutex<Routes>,
     /// The round-robin counter for `Prefer::Any`.
     turn: AtomicUsize,
+    /// The same for discovery, which would otherwise make spread reads skip a node.
+    discovery_turn: AtomicUsize,
 }
 
 /// What the pool has learned about the cluster.
@@ -120,6 +122,7 @@ impl Pool {
             shard: None,
             routes: Mutex::new(Routes { remotes, ..Routes::default() }),
             turn: AtomicUsize::new(0),
+            discovery_turn: AtomicUsize::new(0),
         }
     }
 
@@ -162,10 +165,14 @@ impl Pool {
 
     /// All endpoints in the order in which to try them, for a call on this keyspace.
     pub(super) fn order(&self, prefer: Prefer, keyspace: &str) -> Vec<Arc<Remote>> {
+        self.order_by(&self.turn, prefer, keyspace)
+    }
+
+    fn order_by(&self, turn: &AtomicUsize, prefer: Prefer, keyspace: &str) -> Vec<Arc<Remote>> {
         let routes = lock(&self.routes);
         let mut order = routes.remotes.clone();
         if prefer == Prefer::Any {
-            let turn = self.turn.fetch_add(1, Ordering::Relaxed) % order.len();
+            let turn = turn.fetch_add(1, Ordering::Relaxed) % order.len();
             order.rotate_left(turn);
         }
         let leader = routes.leader(prefer, keyspace);
@@ -380,7 +387,7 @@ pub(super) async fn list_shards(pool: Weak<Pool>) {
 
 /// Asks one endpoint after the other, over existing connections, until one answers.
 async fn ask_any<Q: Unary>(pool: &Weak<Pool>, request: Q) -> Option<(Arc<Remote>, Q::Answer)> {
-    let order = pool.upgrade()?.order(Prefer::Any, "");
+    let order = pool.upgrade().map(|pool| pool.order_by(&pool.discovery_turn, Prefer::Any, ""))?;
     for remote in order {
         let Some(connection) = remote.existing() else { continue };
         let limit = pool.upgrade()?.options.connect_timeout;
