@@ -55,8 +55,7 @@ impl Expiring {
 
     /// The counted bytes of an index of so many fields.
     pub(super) fn counted_for(fields: u64) -> u64 {
-        // A damaged snapshot may claim any number.
-        if fields == 0 { 0 } else { PLACE_BYTES.saturating_mul(fields).saturating_add(HASH_BYTES) }
+        if fields == 0 { 0 } else { HASH_BYTES + PLACE_BYTES * fields }
     }
 
     pub(super) fn soonest(&self) -> Option<UnixMillis> {

@@ -620,6 +620,8 @@ fn record(
         IS_HASH if Fields::are_valid(value) => ValueType::Hash,
         IS_HASH => return Err(reader.inconsistent("a hash is damaged")),
         IS_COLLECTION => Summary::decode(value)
+            // Sums of such sizes cannot overflow.
+            .filter(|summary| summary.bytes().is_some() && summary.counted < 1 << 48)
             .map(|summary| summary.value_type)
             .ok_or_else(|| reader.inconsistent("the summary of a collection is damaged"))?,
         // Both flags: a packed collection, whose value begins with its type.
