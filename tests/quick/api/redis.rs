@@ -15,7 +15,7 @@ use larder::{
 };
 use ring::digest::{SHA256, digest};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::{interval, timeout},
 };
@@ -142,7 +142,16 @@ async fn run(name: &str, script: &str) {
             expected.push_str(&line.replace("\\r", "\r").replace("\\n", "\n").replace("\\0", "\0"));
             expected.push_str("\r\n");
         }
-        clients[client].expect(&expected, &format!("{name}:{}: {request}", number + 1)).await;
+        let what = format!("{name}:{}: {request}", number + 1);
+        // On a very busy host, the request ends before its script has had its CPU time.
+        if expected.starts_with("-ERR the script ran longer") {
+            let mut found = String::new();
+            BufReader::new(&mut clients[client].0).read_line(&mut found).await.unwrap();
+            let is_late = found.starts_with("-ERR the request takes longer than 1");
+            assert!(found == expected || is_late, "{what}: {found}");
+            continue;
+        }
+        clients[client].expect(&expected, &what).await;
     }
     for mut client in clients {
         client.send(b"QUIT\r\n").await;

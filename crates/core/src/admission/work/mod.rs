@@ -94,6 +94,8 @@ const GRACE: Duration = Duration::from_secs(1);
 const MAX_EARNED: Duration = Duration::from_secs(60);
 /// The step by which the deadline of a script moves while the script has CPU time left.
 const STARVED_TIME: Duration = Duration::from_secs(1);
+/// How far it moves for that reason. An endless script must not keep a busy host busy for long.
+const MAX_STARVED: Duration = Duration::from_secs(12);
 /// How long work for another node waits for memory while that node holds a large permit. Two nodes
 /// that ask each other would otherwise deadlock.
 const CALLER_PATIENCE_MS: std::ops::Range<u64> = 100..400;
@@ -311,7 +313,8 @@ impl WorkQuota {
         };
         if now >= long.deadline {
             // On a busy host, the deadline comes before a script has had its CPU time.
-            let is_starved = self.script_deadline.is_some() && long.is_to_blame();
+            let is_starved =
+                self.script_deadline.is_some() && long.is_to_blame() && long.earned < MAX_STARVED;
             if is_starved && !self.postpone(STARVED_TIME).is_zero() {
                 return self.check();
             }
