@@ -131,7 +131,7 @@ pub enum Bug {
     UnconditionalPutBack,
     /// An old command begins although its client has closed the connection.
     StaleCommands,
-    /// A graceful stop does not wait for the jobs that go back.
+    /// Each job goes back by a write of its own, and a graceful stop does not wait for them.
     UnawaitedPutBacks,
     /// A follower does not fence the writes of a broken connection to the leader.
     UnfencedWrites,

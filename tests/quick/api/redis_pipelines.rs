@@ -216,7 +216,8 @@ async fn a_transaction_has_up_to_ten_thousand_steps() {
 #[tokio::test]
 async fn a_script_that_changes_nothing_writes_nothing() {
     let server = Server::start().await;
-    let script = "return redis.call('del', 'a') + redis.call('expire', 'a', 100) \
+    // Only DEL enters the log all the same, because it keeps popped jobs from going back.
+    let script = "return redis.call('lrem', 'a', 0, 'x') + redis.call('expire', 'a', 100) \
                   + redis.call('hdel', 'a', 'f')";
     assert_eq!(exchange(&server, &command(&["EVAL", script, "0"]), 1).await[0].0, ":0");
     let calls = calls(&server);

@@ -103,7 +103,10 @@ async fn try_put_back(pops: &mut Vec<PutBack>) -> Result<()> {
         let fitting = pops.iter().rev().take_while(|pop| {
             count += pop.elements.len();
             bytes += pop.elements.iter().map(|(element, _)| element.len()).sum::<usize>();
-            form(pop) == form(last) && count <= MAX_EDIT_ELEMENTS && bytes <= MAX_VALUE_BYTES
+            !planted::has(Bug::UnawaitedPutBacks)
+                && form(pop) == form(last)
+                && count <= MAX_EDIT_ELEMENTS
+                && bytes <= MAX_VALUE_BYTES
         });
         let rest = pops.len() - fitting.count().max(1);
         let elements = pops[rest..].iter().flat_map(|pop| &pop.elements).rev().cloned();
