@@ -261,7 +261,7 @@ fn contradictions_are_refused() {
     // unknown flag.
     let state = payload_of(&written[2]);
     let revision = state.iter().position(|byte| *byte == 6).unwrap();
-    for (at, value) in [(revision, 5), (revision + 1, 0), (revision + 1, 3)] {
+    for (at, value) in [(revision, 5), (revision + 1, 0), (revision + 1, 5)] {
         let mut payload = state.clone();
         payload[at] = value;
         refused(2, 3, &payload);

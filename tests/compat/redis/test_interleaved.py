@@ -52,14 +52,18 @@ def both(addresses: list) -> list[Pair]:
 def without_effect(choice) -> list:
     """Writes that may leave their key as it was, or bring it back to that."""
     return [
-        ["RPUSH", "l", "a"], ["LSET", "l", choice([0, -1, 9]), "a"], ["LTRIM", "l", 0, choice([0, -1])],
+        ["RPUSH", "l", "a"], ["LSET", "l", choice([0, -1, 9]), "a"],
+        ["LTRIM", "l", 0, choice([0, -1])],
         ["LMOVE", "l", choice("lm"), choice(["LEFT", "RIGHT"]), choice(["LEFT", "RIGHT"])],
         ["SET", "a", "1"], ["DEL", choice("alh")], ["APPEND", "a", ""], ["SETRANGE", "a", 0, "1"],
-        ["PEXPIREAT", choice("alh"), 4_000_000_000_000], ["PERSIST", choice("alh")], ["INCRBY", "a", 0],
+        ["PEXPIREAT", choice("alh"), 4_000_000_000_000], ["PERSIST", choice("alh")],
+        ["INCRBY", "a", 0],
         ["HSET", "h", choice("fg"), "1"], ["HINCRBYFLOAT", "h", "f", 0], ["HINCRBY", "h", "f", 0],
-        ["HPEXPIREAT", "h", 4_000_000_000_000, "FIELDS", 1, "f"], ["RENAME", choice("ab"), choice("ab")],
+        ["HPEXPIREAT", "h", 4_000_000_000_000, "FIELDS", 1, "f"],
+        ["RENAME", choice("ab"), choice("ab")],
         ["PFMERGE", "p"], ["SADD", "s", "a"], ["SMOVE", "s", choice("st"), "a"], ["SPOP", "t"],
-        ["ZADD", "z", 1, "a"], ["ZINCRBY", "z", 0, "a"], ["MOVE", "a", 1], ["COPY", "l", "l", "DB", 1],
+        ["ZADD", "z", 1, "a"], ["ZINCRBY", "z", 0, "a"], ["MOVE", "a", 1],
+        ["COPY", "l", "l", "DB", 1],
         ["RESTORE", choice("ab"), choice([0, 100_000]), DUMPED, *choice([[], ["REPLACE"]])],
     ]  # fmt: skip
 
@@ -122,7 +126,7 @@ def test_events_have_the_names_of_redis(both: list[Pair]) -> None:
     for label, _, sent in steps(both[1]):
         for pair in both:
             pair.writer.pipeline(sent)
-        ours, theirs = map(events_until_marker, both, listeners)
+        ours, theirs = map(events_until_marker, both, listeners, strict=True)
         # Larder reports the keys of a small flush.
         assert ours == theirs or sent == FLUSH, label
         names.update(*theirs.values())
@@ -192,7 +196,10 @@ def test_watch_misses_no_change(both: list[Pair], meanwhile: list, queued: list)
 
 def rewrites(key: str, dumped: bytes) -> list[list]:
     """Ways to replace a list with one element, so that no reader finds the key missing."""
-    atomic = lambda *commands: [["MULTI"], *commands, ["EXEC"]]
+
+    def atomic(*commands):
+        return [["MULTI"], *commands, ["EXEC"]]
+
     push, script = ["RPUSH", key, 1], "redis.call('DEL', KEYS[1]) redis.call('RPUSH', KEYS[1], 1)"
     return [
         atomic(["DEL", key], push),

@@ -45,7 +45,7 @@ use crate::{
 use std::{collections::BTreeMap, sync::Arc};
 
 /// No state has more bytes of elements. Below this size, no sum of counted bytes overflows.
-const MAX_ELEMENT_BYTES: u64 = 1 << 62;
+const MAX_ELEMENT_BYTES: u64 = 1 << 48;
 
 /// Reads a snapshot section by section. [`SnapshotDecoder::finish`] returns the state only if it is
 /// complete.
@@ -440,7 +440,8 @@ impl SnapshotDecoder {
                 return Err(reader.inconsistent("a key has an order that was not assigned yet"));
             }
             let record = record(reader, &key, &value, flags, version, deadline, order)?;
-            let announced = record.summary().map_or(0, |summary| summary.counted);
+            // Each element has at least one counted byte.
+            let announced = record.summary().map_or(0, |all| all.counted.max(all.count));
             self.element_bytes = self.element_bytes.saturating_add(announced);
             if self.element_bytes > MAX_ELEMENT_BYTES {
                 return Err(reader.inconsistent("its collections are larger than any memory"));
@@ -620,8 +621,6 @@ fn record(
         IS_HASH if Fields::are_valid(value) => ValueType::Hash,
         IS_HASH => return Err(reader.inconsistent("a hash is damaged")),
         IS_COLLECTION => Summary::decode(value)
-            // Sums of such sizes cannot overflow.
-            .filter(|summary| summary.bytes().is_some() && summary.counted < 1 << 48)
             .map(|summary| summary.value_type)
             .ok_or_else(|| reader.inconsistent("the summary of a collection is damaged"))?,
         // Both flags: a packed collection, whose value begins with its type.
