@@ -17,7 +17,16 @@ const READ: &str =
     "EVAL \"redis.call('PUBLISH', 'news', redis.call('GET', KEYS[1]) .. ' read')\" 1 count";
 
 /// The arguments of nodes that stay at feature level 7, where the leader relays messages.
-pub(super) const RELAY: &[&str] = &["--plant", "previous-level"];
+const RELAY: &[&str] = &["--plant", "previous-level"];
+
+/// Only the binary that is built with the tests can stay at that level.
+fn prepare(sizes: &[usize], args: &[&str]) -> Installation {
+    let mut all = Installation::prepare(sizes, args);
+    if args == RELAY {
+        all.nodes_mut().for_each(|node| node.program = env!("CARGO_BIN_EXE_larder").into());
+    }
+    all
+}
 
 pub(super) async fn connect(node: &Node) -> Redis {
     Redis::try_at(&node.socket(3), "0").await.unwrap()
@@ -48,7 +57,7 @@ async fn messages_of_transactions_have_the_order_of_their_commits() {
 
 async fn transactions_publish(args: &[&str]) {
     const ROUNDS: usize = 4;
-    let all = Installation::prepare(&[3, 1], args).started().await;
+    let all = prepare(&[3, 1], args).started().await;
     let mut subscribers = join_all(all.nodes().map(subscribe)).await;
     let mut first = connect(all.node(0)).await;
     first.becomes("PUBSUB NUMSUB news", "[news 4]").await;
@@ -95,7 +104,7 @@ async fn the_messages_of_an_answered_command_come_first() {
 
 async fn clients_take_turns(args: &[&str]) {
     const MESSAGES: usize = 24;
-    let mut all = Installation::prepare(&[3], args);
+    let mut all = prepare(&[3], args);
     let network = Network::between(&mut all.shards[0], 1);
     let all = all.started().await;
     let (leader, nodes) = (all.shards[0].leader().await, &all.shards[0].nodes);
@@ -120,7 +129,7 @@ async fn clients_take_turns(args: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relayed_messages_need_no_leader_and_a_restart_repeats_none() {
-    let mut all = Installation::prepare(&[3], RELAY).started().await;
+    let mut all = prepare(&[3], RELAY).started().await;
     let leader = all.shards[0].leader().await;
     let [survivor, restarted] = [1, 2].map(|step| (leader + step) % 3);
     let nodes = &mut all.shards[0].nodes;
@@ -152,7 +161,7 @@ async fn relayed_messages_need_no_leader_and_a_restart_repeats_none() {
 /// sends `after`. With `has_successor`, the other nodes can elect a new leader.
 async fn a_leader_dies(args: &[&str], before: &[&str], after: &[&str], has_successor: bool) {
     let size = if has_successor { 3 } else { 4 };
-    let mut all = Installation::prepare(&[size], args);
+    let mut all = prepare(&[size], args);
     let network = Network::between(&mut all.shards[0], 1);
     let mut all = all.started().await;
     let leader = all.shards[0].leader().await;
