@@ -19,12 +19,16 @@ impl History {
             _ => None,
         });
         let Some(first) = watched.clone().map(|(_, since)| since).min() else { return true };
-        let watched: HashMap<_, _> = watched.collect(); // lookup only: by key
+        // Several transactions of a batch may watch a key.
+        let mut earliest = HashMap::new(); // lookup only: by key
+        for (key, since) in watched {
+            earliest.entry(key).and_modify(|known| *known = since.min(*known)).or_insert(since);
+        }
         let touches = |change: &KeyChange| match change.cause {
             Cause::Cleared => true,
             // Either the key had expired before it was watched, or its version has changed.
             Cause::Expired => false,
-            _ => watched.get(change.key()).is_some_and(|since| change.at.revision > *since),
+            _ => earliest.get(change.key()).is_some_and(|since| change.at.revision > *since),
         };
         // The changes on another shard are not here. An empty database may have no keyspace.
         let has_stayed = keyspace.map_or(is_database(id), |one| first >= one.arrival.since);

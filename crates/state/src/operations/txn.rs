@@ -168,6 +168,11 @@ impl Txn {
         self.independent && self.compares.iter().any(is_watch)
     }
 
+    /// Whether its client or its node may try it again after a failed compare.
+    pub fn is_retryable(&self) -> bool {
+        self.is_optimistic() || self.is_watched()
+    }
+
     /// Whether a node has made this transaction with an [`OptimisticTxn`](crate::OptimisticTxn),
     /// and will run it again if its read set has changed.
     pub fn is_optimistic(&self) -> bool {

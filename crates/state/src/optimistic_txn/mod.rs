@@ -24,7 +24,7 @@ use self::repeatable::{ResultDigest, resolve_deadlines, without_checks};
 use super::{
     CollectionQuery, CollectionResult, Compare, Condition, Elements, Event, HashedReadSet,
     LogPosition, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Messages, Operation, Outcome,
-    Published, Test, Ttl, Txn, TxnOperation, ValueType, Versioned, View, WATCH_LEVEL,
+    Published, Right, Test, Ttl, Txn, TxnOperation, ValueType, Versioned, View, WATCH_LEVEL,
     apply::{Change, Meter, Pass, Shared},
     hash_of_key,
     history::{History, event::EVENTS_LEVEL},
@@ -132,6 +132,11 @@ impl OptimisticTxn {
             message_bytes: 0,
             defers_messages: false,
         }
+    }
+
+    /// The id of its keyspace.
+    pub fn keyspace(&self) -> u32 {
+        self.before.id
     }
 
     /// The whole keyspace after the operations so far. Reads of this view do not join the read set.
@@ -358,11 +363,18 @@ impl OptimisticTxn {
     }
 
     /// Whether a watched key was written on this copy. Its version cannot tell: such a write gets
-    /// the revision of the copy, which the key may have had before.
-    fn hides_write(&self, compare: &Compare) -> bool {
-        matches!(compare.test, Test::Unchanged { .. })
-            && self.read_set.contains_key(&compare.key)
-            && self.written(0).any(|key| *key == compare.key)
+    /// the revision of the copy, which the key may have had before. A deletion does not count: it
+    /// has changed the version, or has found the key missing.
+    fn hides_write(&self, Compare { key, test }: &Compare) -> bool {
+        let writes_key = |one: &TxnOperation| match one {
+            TxnOperation::Write(write) if !matches!(write, Operation::Delete { .. }) => {
+                write.facts().is_some_and(|its| its.keys().any(|one| one == (key, Right::Write)))
+            }
+            _ => false,
+        };
+        matches!(test, Test::Unchanged { .. } | Test::Untouched { .. })
+            && self.read_set.contains_key(key)
+            && self.write_set.iter().any(writes_key)
     }
 
     /// The read set, as conditions that hold until a key changes.

@@ -209,7 +209,7 @@ impl RetryableTxn {
 /// The leader's batches count as another node, by a flipped top bit. Otherwise they would starve
 /// the leader's long scripts.
 fn node_of_optimistic(command: &Command) -> Option<u64> {
-    let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic() || txn.is_watched());
+    let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_retryable());
     let is_batch = is_batch(command);
     command
         .number

@@ -261,7 +261,10 @@ async fn send<T: Forward>(
         results = T::send(node, &leader, id, parts, answer_bytes, deadline) => results,
         () = replaced => return unknown(&format!("{leader} leads no more, and has not replied")),
     };
-    let is_lost = |result: &Result<_>| matches!(result, Err(Error::OutcomeUnknown(why)) if !is_outcome_in_log(why));
+    let is_lost = |result: &Result<_>| match result {
+        Err(Error::OutcomeUnknown(why)) => !is_outcome_in_log(why),
+        _ => false,
+    };
     if !results.iter().all(is_lost) || planted::has(Bug::UnfencedWrites) {
         return results;
     }

@@ -594,7 +594,7 @@ impl Cache for ReplicatedCache {
             (None, _) => usize::MAX,
         };
         let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
-        let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic() || txn.is_watched());
+        let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_retryable());
         // Only a write from another shard has a number already. It must stay within that term.
         let only_term = command.number.map(|caller| caller.term);
         loop {

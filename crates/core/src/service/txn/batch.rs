@@ -433,22 +433,26 @@ impl Frontend {
             !matches!(proof, Proof::Lease) || ran.iter().all(|(one, _)| !one.needs_quorum),
             "a transaction that needs a quorum ran on a copy that rests on the lease"
         );
-        let read: Option<Vec<_>> = optimistic.is_complete().then(|| optimistic.read().collect());
+        let (id, read) = (optimistic.keyspace(), Vec::from_iter(optimistic.read()));
+        let is_complete = optimistic.is_complete();
         drop(optimistic);
         let deadline = Instant::now() + ctx.timeout;
-        let confirmed = match (proof, read) {
+        let confirmed = match proof {
             _ if ran.is_empty() => Ok(true),
-            (Proof::Quorum, _) => Ok(true),
-            (Proof::Tail(..), _) if planted::has(Bug::DirtyRead) => Ok(true),
+            Proof::Quorum => Ok(true),
+            Proof::Tail(..) if planted::has(Bug::DirtyRead) => Ok(true),
             // If a later leader confirms this read, its entries get applied, and the term changes.
-            (Proof::Tail(tail, at), _) => {
+            Proof::Tail(tail, at) => {
                 match self.frozen(keyspace, None, Consistency::Linearizable, ctx).await.map(drop) {
-                    Ok(()) => Ok(tail.is_applied(at, deadline).await),
+                    // Only now does the history have the tail's writes.
+                    Ok(()) => {
+                        Ok(tail.is_applied(at, deadline).await && self.are_untouched(id, &read))
+                    }
                     Err(error) => Err(error),
                 }
             }
-            (Proof::Lease, Some(read)) => self.read_set_holds(keyspace, &read, ctx).await,
-            (Proof::Lease, None) => Ok(false),
+            Proof::Lease if is_complete => self.read_set_holds(keyspace, &read, ctx).await,
+            Proof::Lease => Ok(false),
         };
         match confirmed {
             Ok(true) => reply(ran, &Ok(0)),
@@ -542,8 +546,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        service::txn::solo::tests::{Node, set, visit},
-        state::{Compare, Test},
+        service::{
+            CheckedTxn,
+            txn::solo::tests::{Node, set, visit},
+        },
+        state::{Compare, FEATURE_LEVEL, Test},
     };
 
     const FOREVER: Duration = Duration::from_secs(60);
@@ -603,6 +610,53 @@ mod tests {
         let next = txn(1, 1, Box::new(|optimistic, _| count(optimistic)));
         assert_eq!(answers(run(&node, vec![disturbed, next]).await), ["2", "3"]);
         assert_eq!((runs.load(Relaxed), node.writes.load(Relaxed)), (2, 2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watching_transactions_share_an_entry_and_abort_as_in_redis() {
+        let node = Node::open();
+        node.apply(Operation::RaiseLevel(FEATURE_LEVEL));
+        let delete = |key: &'static str| Operation::Delete {
+            key: key.into(),
+            if_version: None,
+            return_previous: false,
+        };
+        // Each of these keys is missing when it is watched, and again when its EXEC runs.
+        let keys = ["before", "within", "meanwhile", "deleted", "unused"];
+        node.apply(set("before", 1));
+        node.apply(delete("before"));
+        let (other, mut has_run) = (node.clone(), false);
+        let writer = move |optimistic: &mut OptimisticTxn, _| {
+            for write in [set("within", 1), delete("within"), delete("deleted")] {
+                optimistic.write(write).unwrap();
+            }
+            count(optimistic)
+        };
+        // It comes after the transactions have asked the history.
+        let late_writer = move |optimistic: &mut OptimisticTxn, _| {
+            if !std::mem::replace(&mut has_run, true) {
+                other.apply(set("meanwhile", 1));
+                other.apply(delete("meanwhile"));
+            }
+            count(optimistic)
+        };
+        let watching = keys.map(|key| -> RunTxn {
+            let test = Test::Untouched { version: 0, deadline: None, since: 0 };
+            let (frontend, watched) = (node.frontend(), [Compare { key: key.into(), test }]);
+            Box::new(move |optimistic, _| {
+                let mut aborted = None;
+                let txn = CheckedTxn::new(optimistic, &|_, _| Ok(()), &mut aborted);
+                match txn.at(&frontend).holds(&watched).unwrap() {
+                    true => count(optimistic),
+                    false => TxnOutcome::Done("nil".into()),
+                }
+            })
+        });
+        let all = [Box::new(writer) as RunTxn].into_iter().chain(watching);
+        let all = all.chain([Box::new(late_writer) as RunTxn]);
+        let txns = (0..).zip(all).map(|(n, run)| txn(n, 1, run)).collect();
+        assert_eq!(answers(run(&node, txns).await), ["1", "nil", "nil", "nil", "2", "3", "4"]);
+        assert_eq!(node.writes.load(Relaxed), 2);
     }
 
     #[tokio::test(start_paused = true)]

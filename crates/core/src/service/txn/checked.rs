@@ -14,7 +14,7 @@ use crate::{
         quota::{self, STEP_BYTES},
     },
     error::{Error, Result},
-    service::{MAX_ATOMIC_READ_BYTES, outcomes::typed},
+    service::{Frontend, MAX_ATOMIC_READ_BYTES, outcomes::typed},
     state::{
         ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Event, Extent,
         Operation, OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType,
@@ -24,9 +24,6 @@ use crate::{
 
 /// Checks a right to a part of the keyspace.
 type Check<'a> = &'a dyn Fn(&Extent<'_>, Right) -> Result<()>;
-
-/// Asks the history of changes about the conditions of `WATCH`.
-type AreUntouched<'a> = &'a dyn Fn(&[Compare]) -> bool;
 
 /// The elements that a search of a list compares in one step of the quota.
 const COMPARED_PER_STEP: usize = 8;
@@ -42,8 +39,8 @@ pub struct CheckedTxn<'a> {
     check: Check<'a>,
     /// The keys that the transaction may use. Set only where keys must share a hash slot.
     reach: Option<&'a Reach>,
-    /// Without a history, no watched key counts as untouched.
-    are_untouched: AreUntouched<'a>,
+    /// The node that has the history of changes. Without one, no watched key counts as untouched.
+    node: Option<&'a Frontend>,
     /// The error that has aborted the transaction. Nothing is allowed afterwards.
     aborted: &'a mut Option<Error>,
     /// The number of writes by other transactions before this one.
@@ -58,13 +55,13 @@ impl<'a> CheckedTxn<'a> {
         aborted: &'a mut Option<Error>,
     ) -> Self {
         let others = txn.writes();
-        Self { txn, check, reach: None, are_untouched: &|_| false, aborted, others }
+        Self { txn, check, reach: None, node: None, aborted, others }
     }
 
-    /// Gives the transaction a history of changes that reaches at least up to its copy.
+    /// Lets `WATCH` ask the history of changes of the node that has made the copy.
     #[must_use]
-    pub(super) fn with_history(self, are_untouched: AreUntouched<'a>) -> Self {
-        Self { are_untouched, ..self }
+    pub fn at(self, node: &'a Frontend) -> Self {
+        Self { node: Some(node), ..self }
     }
 
     /// Limits the transaction to `reach`, if its keyspace requires keys to share a hash slot.
@@ -233,11 +230,9 @@ impl<'a> CheckedTxn<'a> {
         &mut self,
         run: impl FnOnce(&mut CheckedTxn<'_>) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let Self { txn, check, reach, are_untouched, aborted, others } = self;
-        let (check, reach, are_untouched, others) = (*check, *reach, *are_untouched, *others);
-        txn.attempt(|txn| {
-            run(&mut CheckedTxn { txn, check, reach, are_untouched, aborted, others })
-        })
+        let Self { txn, check, reach, node, aborted, others } = self;
+        let (check, reach, node, others) = (*check, *reach, *node, *others);
+        txn.attempt(|txn| run(&mut CheckedTxn { txn, check, reach, node, aborted, others }))
     }
 
     /// Runs the writes of one command. The first one that has an effect sends `event` as its
@@ -254,13 +249,14 @@ impl<'a> CheckedTxn<'a> {
     /// # Errors
     /// If the caller may not read a key.
     pub fn holds(&mut self, compares: &[Compare]) -> Result<bool> {
-        for compare in compares {
-            self.allow(&Extent::key(&compare.key), Right::Read)?;
-            if !self.txn.holds(compare) {
-                return Ok(false);
-            }
-        }
-        Ok(!compares.iter().any(Compare::needs_history) || (self.are_untouched)(compares))
+        compares.iter().try_for_each(|one| self.allow(&Extent::key(&one.key), Right::Read))?;
+        // The history comes first. A condition that holds on the copy enters the log, where it
+        // would fail the other transactions of a batch too.
+        let are_untouched = match self.node {
+            Some(node) => node.are_untouched(self.txn.keyspace(), compares),
+            None => !compares.iter().any(Compare::needs_history),
+        };
+        Ok(are_untouched && compares.iter().all(|compare| self.txn.holds(compare)))
     }
 
     /// As [`OptimisticTxn::watched`].

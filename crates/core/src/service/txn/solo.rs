@@ -294,10 +294,9 @@ impl Frontend {
         let check =
             |part: &Extent<'_>, right| self.cache.permissions().check_right(id, part, right, ctx);
         let (now, mut aborted) = (optimistic.clock(), None);
-        let history = |compares: &[Compare]| self.cache.replica().are_untouched(id, compares);
         let done = work.run(|| {
             let txn = CheckedTxn::new(optimistic, &check, &mut aborted);
-            transaction(&mut txn.within(reach).with_history(&history), now)
+            transaction(&mut txn.within(reach).at(self), now)
         });
         aborted.map_or(done, Err)
     }
@@ -323,10 +322,14 @@ impl Frontend {
         };
         let mut optimistic = OptimisticTxn::new(view);
         Ok(offload(found.len() * ITEM_BYTES, || {
-            found.iter().all(|compare| optimistic.holds(compare))
-                && (!found.iter().any(Compare::needs_history)
-                    || self.cache.replica().are_untouched(id, found))
+            found.iter().all(|compare| optimistic.holds(compare)) && self.are_untouched(id, found)
         }))
+    }
+
+    /// Whether the applied history of changes has no write that fails a condition of `WATCH`.
+    pub(super) fn are_untouched(&self, keyspace: u32, compares: &[Compare]) -> bool {
+        !compares.iter().any(Compare::needs_history)
+            || self.cache.replica().are_untouched(keyspace, compares)
     }
 
     /// A frozen copy with the partitions that `reach` needs, and the keyspace's id.
@@ -470,6 +473,10 @@ pub(crate) mod tests {
     impl ReplicaInfo for Node {
         fn now(&self) -> Option<UnixMillis> {
             Some(self.now)
+        }
+
+        fn are_untouched(&self, keyspace: u32, compares: &[Compare]) -> bool {
+            self.machine.lock().are_untouched(keyspace, compares)
         }
     }
 

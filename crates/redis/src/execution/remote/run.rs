@@ -290,7 +290,7 @@ fn run_one(
     let mut caller = Caller::on_leader(now, &node.channels, role_id, Some(role));
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
     caller.script_calls = all.is_monitored.then(ScriptCalls::default);
-    let mut checked = CheckedTxn::new(optimistic, &allow, &mut aborted);
+    let mut checked = CheckedTxn::new(optimistic, &allow, &mut aborted).at(&node.frontend);
     if let Some((_, reach)) = &reach {
         checked = checked.within(reach);
     }

@@ -49,7 +49,6 @@ use crate::{
     service::{Owner, Reach, Routable, TxnResult, only, run_anywhere},
     session::{caller::ReadModifyWrite, client::Client},
     shortcuts::Shortcut,
-    state::Compare,
     threshold,
 };
 
@@ -85,9 +84,7 @@ impl Origin<'_> {
 impl RemoteCommand {
     /// Whether a batch may run the command.
     pub(crate) fn fits_batch(&self) -> bool {
-        // A batch may run on uncommitted writes, which the history of changes lacks.
-        !self.watched().iter().any(Compare::needs_history)
-            && !MAX_ADDED_BYTES.reached_if(self.bytes().1 > MAX_ADDED_BYTES.get())
+        !MAX_ADDED_BYTES.reached_if(self.bytes().1 > MAX_ADDED_BYTES.get())
     }
 
     /// Whether it has a PUBLISH, whose reply counts the subscribers of the client's node.
