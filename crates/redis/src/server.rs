@@ -243,6 +243,7 @@ fn answer_member(node: &Node, from: u64, words: &[Bytes]) -> Option<Vec<Bytes>> 
         }
         CLIENT => client_command::for_member(node, words),
         SCRIPTS => Some(members::texts_for_member(node, &words[1..])),
+        members::CACHE_SCRIPT => members::cache_for_member(node, &words[1..]),
         NEEDS_QUORUM => Some(node.needs_quorum_to_stop().then(Bytes::new).into_iter().collect()),
         FORGET_SCRIPTS => {
             node.scripts.forget();

@@ -53,7 +53,10 @@ pub use crate::raft::{
     AnswerRedis, DeletionWatch, Deletions, Member, NumberedTxn, RaftStatus, Recovered, Role,
     RunTxns, Tail, TxnResult,
 };
-pub use crate::{raft::Delivered, state::Published};
+pub use crate::{
+    raft::Delivered,
+    state::{FUNCTIONS_KEYSPACE, Published, SCRIPTS_KEYSPACE},
+};
 pub use answering::Answering;
 pub use atomic_read::AtomicRead;
 pub use auth::access::{Access, AccountCheck, CredentialLifetime, Login};
@@ -101,8 +104,7 @@ pub use pubsub::{Deliver, PubSub};
 pub use replica::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
 pub use replica::staging::stage;
 pub use request::{
-    EXPENSIVE, FUNCTIONS_KEYSPACE, KeyspaceName, Read, ReadKeys, Request, SCRIPTS_KEYSPACE,
-    ValuePart, Write, is_expensive,
+    EXPENSIVE, KeyspaceName, Read, ReadKeys, Request, ValuePart, Write, is_expensive,
 };
 pub use response::{Changes, Completed, ReadCounts, only, wrong_answer, wrong_outcome};
 pub use routing::{

@@ -13,11 +13,6 @@ use crate::{
     },
 };
 
-/// The keyspace in which the nodes keep the scripts of Redis clients.
-pub const SCRIPTS_KEYSPACE: &str = "redis-scripts";
-/// The same for function libraries.
-pub const FUNCTIONS_KEYSPACE: &str = "redis-functions";
-
 /// The name of a keyspace.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct KeyspaceName(Option<String>);

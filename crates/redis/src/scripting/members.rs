@@ -3,6 +3,7 @@
 //! EVAL keeps its script only on the nodes that run it. A client answers `NOSCRIPT` by sending the
 //! text, but in a transaction that is too late: the other commands have taken effect. So EXEC asks
 //! the other members for the scripts that it lacks, and SCRIPT FLUSH tells them to forget theirs.
+//! In a full database, SCRIPT LOAD sends them its script.
 
 use std::time::Duration;
 
@@ -10,13 +11,18 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 
 use crate::{
-    node::{Node, script_cache::MAX_SCRIPTS},
+    node::{
+        Node,
+        script_cache::{MAX_SCRIPTS, sha1},
+    },
     session::client::Client,
 };
 
 /// The first word of a question for scripts. Their SHA-1s follow, and the answer has a text for
 /// each, which is empty if the member lacks it.
 pub(crate) const SCRIPTS: &[u8] = b"scripts";
+/// The first word of a request to cache a script. The name of a role and the text follow.
+pub(crate) const CACHE_SCRIPT: &[u8] = b"cache-script";
 /// The only word of a request to forget all scripts.
 pub(crate) const FORGET_SCRIPTS: &[u8] = b"forget-scripts";
 /// How long to wait for other members, which answer from memory.
@@ -56,6 +62,20 @@ pub(crate) async fn find(client: &Client, wanted: &[String]) -> Vec<(String, Byt
 pub(crate) fn texts_for_member(node: &Node, sha1s: &[Bytes]) -> Vec<Bytes> {
     let text = |sha1: &Bytes| node.scripts.text(std::str::from_utf8(sha1).ok()?);
     sha1s.iter().map(|sha1| text(sha1).unwrap_or_default()).collect()
+}
+
+/// Adds a script to the caches of all other nodes that answer in time.
+pub(crate) async fn cache_everywhere(client: &Client, text: &Bytes) {
+    let words = [Bytes::from_static(CACHE_SCRIPT), client.role_name().into(), text.clone()];
+    ask_all(&client.node, &words).count().await;
+}
+
+/// Answers a request to cache a script, without its first word.
+pub(crate) fn cache_for_member(node: &Node, words: &[Bytes]) -> Option<Vec<Bytes>> {
+    let [role, text] = words else { return None };
+    let (accepted, role) = (node.scripts.accept(text).ok()?, String::from_utf8_lossy(role));
+    node.scripts.remember(sha1(text), accepted, role.into());
+    Some(Vec::new())
 }
 
 /// Empties the caches of all nodes that answer in time.

@@ -133,8 +133,8 @@ impl NodeKeyspace {
 
     /// Raises the current `cap`, which is too small for `needed` bytes. Returns whether it did.
     ///
-    /// In a full cache, "default" evicts keys for the new cap. As in Redis, a cache that cannot
-    /// evict takes scripts, but no libraries.
+    /// In a full cache, "default" evicts keys for the new cap. If it cannot, the state refuses the
+    /// cap with `NoRoom`. At feature level 7 it does not, so this refuses libraries itself.
     async fn enlarge(&self, client: &Client, cap: u64, needed: u64) -> Result<bool> {
         let grows = self.policy == Policy::NoEviction;
         let wanted = match cap < self.cap {

@@ -10,9 +10,9 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::node_keyspace::NodeKeyspace;
+use super::{members, node_keyspace::NodeKeyspace};
 use crate::{
-    error::Error,
+    error::{Error, Rejection},
     node::script_cache::sha1,
     protocol::reply::Reply,
     service::{Consistency, SCRIPTS_KEYSPACE},
@@ -120,7 +120,7 @@ pub(crate) async fn store(client: &Client, sha1: &str, text: &Bytes) -> Result<(
     for _ in 0..MAX_ATTEMPTS {
         // Without roles, there is no index.
         if !client.node.access.needs_token() {
-            return Ok(KEYSPACE.write_if(client, [], vec![set]).await.map(drop)?);
+            return write_if(client, text, None, vec![set]).await.map(drop);
         }
         let found = KEYSPACE.get(client, &INDEX, Consistency::Linearizable).await?;
         let (version, mut index) =
@@ -138,11 +138,28 @@ pub(crate) async fn store(client: &Client, sha1: &str, text: &Bytes) -> Result<(
             writes.extend(index.add(entry.clone()).into_iter().map(delete));
             writes.push(plain_set(&INDEX, index.encode(), Ttl::Never)?);
         }
-        if KEYSPACE.write_if(client, [(INDEX, version)], writes).await? {
+        if write_if(client, text, Some((INDEX, version)), writes).await? {
             return Ok(());
         }
     }
     Err(busy().into())
+}
+
+/// As [`NodeKeyspace::write_if`]. Workers need their scripts to drain a full database, so a script
+/// without room in the keyspace goes to the caches of the nodes.
+async fn write_if(
+    client: &Client,
+    text: &Bytes,
+    version: Option<(Bytes, u64)>,
+    writes: Vec<Operation>,
+) -> Result<bool, Reply> {
+    match KEYSPACE.write_if(client, version, writes).await {
+        Err(Error::Rejected(Rejection::NoRoom { .. })) => {
+            members::cache_everywhere(client, text).await;
+            Ok(true)
+        }
+        written => Ok(written?),
+    }
 }
 
 #[cfg(test)]

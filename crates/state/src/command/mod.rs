@@ -60,6 +60,10 @@ pub const MAX_KEYSPACES: usize = 1024;
 pub const MAX_KEYSPACE_NAME_BYTES: usize = 63;
 /// The name of keyspace 0, which always exists.
 pub const DEFAULT_KEYSPACE_NAME: &str = "default";
+/// The keyspace in which the nodes keep the scripts of Redis clients.
+pub const SCRIPTS_KEYSPACE: &str = "redis-scripts";
+/// The same for function libraries.
+pub const FUNCTIONS_KEYSPACE: &str = "redis-functions";
 /// The most shards of an installation.
 pub const MAX_SHARDS: u32 = 32;
 /// The most configured addresses of a shard.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, Machine, Operation,
-    Outcome, PartitionSet, Right, Touched,
+    Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, FUNCTIONS_KEYSPACE, MAX_KEY_BYTES,
+    Machine, Operation, Outcome, PartitionSet, Right, SCRIPTS_KEYSPACE, Touched,
     apply::{Change, Context, Shared},
     codec::{
         DecodeError, flag, get_optional, get_policy, put_optional, put_policy,
@@ -22,7 +22,7 @@ use crate::{
     error::{Error, Rejection, Result},
     eviction::most_given,
     is_database,
-    keyspace::{Keyspace, is_live, view::after_prefix},
+    keyspace::{Keyspace, is_live, view::after_prefix, youth::YOUTH_LEVEL},
     machine::hash::EntryHash,
     map::Record,
     partition,
@@ -411,6 +411,9 @@ impl Machine {
 
     /// Changes caps and distributes the total again. Rolls back if the change would evict more data
     /// and `evict` is not set. `cap` is the new value, for the error.
+    ///
+    /// No operator has asked for the memory of Lua code. So that code gets only what the other
+    /// keyspaces can evict, and takes none of them above its cap.
     pub(crate) fn try_change_caps(
         &mut self,
         evict: bool,
@@ -418,14 +421,34 @@ impl Machine {
         change: impl FnOnce(&mut Self),
     ) -> Result<(), Rejection> {
         let before = (self.cap, self.keyspaces.clone());
-        let excess_before = self.bytes_over_caps();
+        let (excess_before, kept_before) = (self.bytes_over_caps(), self.kept_over_caps());
+        let of_code = self.caps_of_lua_code();
         change(self);
         self.distribute_cap();
         let excess = self.bytes_over_caps();
-        if evict || excess <= excess_before {
+        let overfills = self.feature_level >= YOUTH_LEVEL
+            && self.caps_of_lua_code() > of_code
+            && self.kept_over_caps() > kept_before;
+        if evict && !overfills || excess <= excess_before {
             return Ok(());
         }
         (self.cap, self.keyspaces) = before;
-        Err(Rejection::CapBelowUsage { stored: self.bytes(), cap, excess })
+        Err(match evict {
+            true => Rejection::NoRoom { needed: cap, cap: of_code },
+            false => Rejection::CapBelowUsage { stored: self.bytes(), cap, excess },
+        })
+    }
+
+    /// The bytes above the caps that no write may evict.
+    fn kept_over_caps(&self) -> u64 {
+        let fills = self.cap_holders().filter_map(|(id, ..)| self.fill(id));
+        fills.map(|fill| fill.kept.saturating_sub(fill.cap)).sum()
+    }
+
+    /// The memory that is reserved for stored scripts and functions.
+    fn caps_of_lua_code(&self) -> u64 {
+        let has_code =
+            |one: &&Keyspace| [SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE].contains(&&*one.name);
+        self.keyspaces.values().filter(has_code).fold(0, |sum, one| sum.saturating_add(one.cap))
     }
 }

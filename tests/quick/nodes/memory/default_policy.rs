@@ -3,12 +3,24 @@
 use larder::proto::v1 as pb;
 
 use super::{connect, fill, keyspace, one_node, run};
-use crate::harness::Cluster;
+use crate::harness::{Cluster, Options, Redis};
 
 async fn limited() -> Cluster {
     let cluster = Cluster::start(&one_node("256Mi")).await;
     run(&cluster, "limits set --max-memory 1MiB").unwrap();
     cluster
+}
+
+async fn fill_with_jobs(redis: &mut Redis) {
+    for bytes in [30_000, 1000, 1] {
+        let value = "v".repeat(bytes);
+        for job in 0.. {
+            match redis.ask(&["SET", &format!("{bytes} {job}"), &value]).await {
+                Err(refusal) if refusal.contains("OOM") => break,
+                written => drop(written.unwrap()),
+            }
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,14 +56,7 @@ async fn consumers_drain_a_full_database_and_evict_no_lock() {
     redis.ask(&["EVAL", &script, "0"]).await.unwrap();
     redis.ask(&["XGROUP", "CREATE", "s", "g", "0"]).await.unwrap();
     redis.ask(&["SET", "lock", "token", "NX", "PX", "600000"]).await.unwrap();
-    for bytes in [30_000, 1000, 1] {
-        let value = "v".repeat(bytes);
-        for job in 0.. {
-            if redis.ask(&["SET", &format!("{bytes} {job}"), &value]).await.is_err() {
-                break;
-            }
-        }
-    }
+    fill_with_jobs(&mut redis).await;
     let work = "local all = redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 's', '>') \
                 return tostring(#all[1][2])";
     let delivered: usize = redis.ask(&["EVAL", work, "0"]).await.unwrap().parse().unwrap();
@@ -60,6 +65,34 @@ async fn consumers_drain_a_full_database_and_evict_no_lock() {
     // Each write is an entry, in which a keyspace above its max memory would shrink.
     redis.ask(&["DEL", "none"]).await.unwrap();
     assert_eq!(redis.ask(&["GET", "lock"]).await.unwrap(), "token");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lua_code_takes_no_database_above_its_max_memory() {
+    const LIBRARY: &str = "#!lua name=a\nredis.register_function('f', function() return 7 end)";
+    let options = Options::default();
+    let (source, target) = tokio::join!(Cluster::start(&options), limited());
+    run(&source, "limits set --max-memory 1MiB").unwrap();
+    let mut redis = connect(&source).await;
+    redis.ask(&["SET", "lock", "token", "NX", "PX", "600000"]).await.unwrap();
+    fill_with_jobs(&mut redis).await;
+    let sha1 = redis.ask(&["SCRIPT", "LOAD", "return 5"]).await.unwrap();
+    let mut other = Redis::connect(&source.nodes[1].socket(3)).await.unwrap();
+    assert_eq!(other.ask(&["EVALSHA", &sha1, "0"]).await.unwrap(), "5");
+    let library = redis.ask(&["FUNCTION", "LOAD", LIBRARY]).await;
+    let full = keyspace(&source, "default").await;
+    assert!(full.bytes <= full.effective_cap_bytes && full.evictions == 0, "{full:?}");
+    assert!(library.unwrap_err().contains("OOM"));
+
+    let file = source.home().join("backup").display().to_string();
+    run(&source, &format!("backup {file}")).unwrap();
+    run(&target, &format!("restore {file}")).unwrap();
+    assert_eq!(keyspace(&target, "default").await.keys, full.keys);
+
+    run(&source, "keyspace flush default").unwrap();
+    redis.ask(&["FUNCTION", "LOAD", LIBRARY]).await.unwrap();
+    redis.ask(&["SCRIPT", "LOAD", "return 5"]).await.unwrap();
+    assert_eq!(keyspace(&source, "redis-scripts").await.keys, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
