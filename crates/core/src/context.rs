@@ -39,9 +39,9 @@ pub struct Ctx {
     pub puts_back: bool,
     /// For the write of a restore, the bytes of stream metadata by which it may exceed the cap.
     pub restored_metadata: u32,
-    /// Set if the write must not overtake this node's earlier in-order writes on its way to the
-    /// leader. The number estimates the most bytes of its answer.
-    pub in_order: Option<u32>,
+    /// Whether the write must not overtake this node's earlier in-order writes on its way to the
+    /// leader.
+    pub in_order: bool,
 }
 
 impl Ctx {
@@ -59,7 +59,7 @@ impl Ctx {
             takes_large_values: true,
             puts_back: false,
             restored_metadata: 0,
-            in_order: None,
+            in_order: false,
         }
     }
 

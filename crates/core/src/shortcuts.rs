@@ -15,7 +15,6 @@
 //! | `local_batch` | the same in `MULTI` with `PUBLISH` | 3.0 | 3.2 | 3.7 |
 //! | `cached_call` | 12 clients, `FCALL` | 1.39 | 1.47 | 1.61 |
 //! | `held` | 12 pipelines of `GET`, `SET`, `EVAL` | not used | 1.80 | 1.80 |
-//! | `pipelined_exec` | 12 pipelines of a `MULTI` that pops, and `SET` | 1.56 | 1.75 | 1.77 |
 //! | `turns` | 9 scripts beside 9 `INCR` on one key | 1.17 | 1.62 | 1.79 |
 //! | `overlap` | 24 scripts on one key | 0.98 | 1.26 | 1.40 |
 //! | `retry_queue` | 24 scripts of 10 ms on one key | 1.45 | 1.67 | 1.39 |
@@ -39,8 +38,6 @@ pub enum Shortcut {
     CachedCall,
     /// On a slow network, plain commands wait for a batch that may follow them.
     Held,
-    /// A plain EXEC that may return much joins a batch with the commands after it.
-    PipelinedExec,
     /// After a conflict, batches run on the tail of the log.
     Turns,
     /// Several batches are in flight.

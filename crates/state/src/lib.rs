@@ -55,8 +55,8 @@ mod snapshot;
 
 use larder_base::{error, planted, threshold, time};
 
-pub use apply::METERED_LEVEL;
 pub use apply::assembly::in_pieces;
+pub use apply::{LONG_STEPS, METERED_LEVEL};
 pub use codec::DecodeError;
 #[cfg(feature = "fuzz")]
 pub use codec::fuzz;
@@ -100,8 +100,8 @@ pub use machine::level::{
 pub use machine::membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operations::{
     Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, PUBLISH_LEVEL,
-    Relocated, Relocation, StringPart, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn,
-    TxnOperation, WATCH_LEVEL, hash_of_key,
+    Relocated, Relocation, STOPPING_LEVEL, StringPart, TableChange, Test, TouchCondition, Ttl,
+    TtlChange, Txn, TxnOperation, WATCH_LEVEL, hash_of_key,
 };
 pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use shards::LOST_SHARD_REVISIONS;

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use larder_base::error::Error;
 use larder_state::{
     Command, Compare, Condition, DEFAULT_SESSION_IDLE_MS, FEATURE_LEVEL, HashEdit, MAX_BATCH_BYTES,
-    MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_KEY_BYTES, MAX_QUERY_KEYS, MAX_SESSION_IDLE_MS,
-    MAX_TTL_MS, MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, MIN_SESSION_IDLE_MS, Operation, Policy, Query,
-    Relation, SessionId, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType,
-    validate_key, validate_keyspace_name,
+    MAX_BATCH_OPERATIONS, MAX_KEY_BYTES, MAX_QUERY_KEYS, MAX_SESSION_IDLE_MS, MAX_TTL_MS,
+    MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, MIN_SESSION_IDLE_MS, Operation, Policy, Query, Relation,
+    SessionId, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType, validate_key,
+    validate_keyspace_name,
 };
 
 use crate::support::{boot, in_session, set, set_if};
@@ -104,19 +104,6 @@ fn batches_have_up_to_4_mib_of_keys_and_values() {
     assert_eq!(batch(MAX_VALUE_BYTES - 2), Ok(()));
     assert_eq!(batch(MAX_VALUE_BYTES - 1), Ok(()));
     assert_invalid(batch(MAX_VALUE_BYTES), &[MAX_BATCH_BYTES, MAX_BATCH_BYTES + 1]);
-}
-
-#[test]
-fn batches_return_few_previous_values() {
-    let delete = Operation::Delete { key: zeros(1), if_version: None, return_previous: true };
-    let batch = |count: usize| {
-        let mut operations = vec![set("a", "1"); 10];
-        operations.extend(vec![delete.clone(); count]);
-        check(Operation::Batch(operations))
-    };
-    assert_eq!(batch(MAX_BATCH_PREVIOUS - 1), Ok(()));
-    assert_eq!(batch(MAX_BATCH_PREVIOUS), Ok(()));
-    assert_invalid(batch(MAX_BATCH_PREVIOUS + 1), &[MAX_BATCH_PREVIOUS, MAX_BATCH_PREVIOUS + 1]);
 }
 
 #[test]

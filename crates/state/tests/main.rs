@@ -39,6 +39,7 @@ mod snapshot;
 mod spread;
 mod spread_golden;
 mod staged;
+mod steps;
 mod support;
 mod tombstones;
 

@@ -162,6 +162,37 @@ async fn reads_between_writes_share_their_log_entry_and_keep_their_place() {
 }
 
 #[tokio::test]
+async fn writes_that_return_or_search_little_share_a_command() {
+    let server = Server::start().await;
+    let multi = ["MULTI", "HINCRBY h n 1", "HGET h n", "LREM none 0 x", "EXEC"];
+    for (step, replies) in [
+        (&["SET a 1 GET", "GETEX a EX 100", "GETDEL a"][..], 3),
+        (&["LPUSH l x", "LREM l 0 x", "LPUSH l y", "LPOP l"], 4),
+        (&multi, 8),
+    ] {
+        server.cache.calls.lock().unwrap().clear();
+        let step: String = step.iter().map(|line| format!("{line}\r\n")).collect();
+        let replies = exchange(&server, &step.repeat(100), 100 * replies).await;
+        assert!(replies.iter().all(|(line, _)| !line.starts_with('-')), "{replies:?}");
+        let writes = calls(&server).iter().filter(|call| call.starts_with("write")).count();
+        assert!(writes < 5, "{writes} commands for {step}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn the_writes_after_large_results_run_once_and_in_order() {
+    let server = Node::start().await;
+    exchange(&server, &command(&["SET", "large", &"v".repeat(600_000)]), 1).await;
+    let step = "GETEX large EX 100\r\nINCR n\r\nAPPEND large x\r\n";
+    let replies = exchange(&server, &step.repeat(30), 90).await;
+    for (nth, replies) in replies.chunks(3).enumerate() {
+        assert_eq!((replies[0].1, &replies[1].0), (600_000 + nth, &format!(":{}", nth + 1)));
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_refused_command_does_not_fail_others() {
     let server = Node::start().await;
     server.access.set_tokens(&["sesame".into()], &[]);

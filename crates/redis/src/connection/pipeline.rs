@@ -132,6 +132,11 @@ impl Pipeline {
         !self.deferred.is_empty() || next.is_some_and(|next| next.requests < next.outcomes)
     }
 
+    /// Whether a command has some of its outcomes, and waits for others.
+    pub(crate) fn has_outcomes(&self) -> bool {
+        !self.outcomes.is_empty()
+    }
+
     /// Adds a command of a client.
     pub(crate) fn push(&mut self, client: &Client, operations: Operations) {
         let frontend = &client.node.frontend;
@@ -399,6 +404,9 @@ impl Pipeline {
         if let Some(group) = self.deferred.pop_front() {
             return Some(group);
         }
+        if planted::has(Bug::OvertakenSearch) {
+            plant_overtaken_search(&mut self.requests);
+        }
         let mut group: Option<RequestBatch> = None;
         for command in &mut self.commands {
             let own = self.requests.iter().take(command.requests);
@@ -418,9 +426,6 @@ impl Pipeline {
                 };
                 if let Some(request) = refused {
                     self.requests.push_front(request);
-                    if planted::has(Bug::OvertakenSearch) {
-                        plant_overtaken_search(group.as_ref(), &mut self.requests);
-                    }
                     return group;
                 }
                 command.requests -= 1;
@@ -472,13 +477,13 @@ fn of_transaction(answer: Answer) -> Answer {
     })
 }
 
-/// [`Bug::OvertakenSearch`]: lets a read overtake the search that a group of writes has refused.
-fn plant_overtaken_search(group: Option<&RequestBatch>, requests: &mut VecDeque<Request>) {
-    if group.is_some_and(RequestBatch::is_write)
-        && let Some(Request::Write(write)) = requests.front()
-        && write.operation.is_search()
-        && matches!(requests.get(1), Some(Request::Read(_)))
-    {
-        requests.swap(0, 1);
+/// [`Bug::OvertakenSearch`]: lets a read overtake the search before it.
+fn plant_overtaken_search(requests: &mut VecDeque<Request>) {
+    let is_overtaken = |at: &usize| {
+        matches!(&requests[at - 1], Request::Write(write) if write.operation.is_search())
+            && matches!(requests[*at], Request::Read(_))
+    };
+    if let Some(at) = (1..requests.len()).find(is_overtaken) {
+        requests.swap(at - 1, at);
     }
 }

@@ -20,11 +20,7 @@
 //! compares them. The calls of a pipeline, and calls on several shards, use a linearizable read of
 //! the libraries instead.
 
-use crate::{
-    shortcuts::Shortcut,
-    state::{MAX_TXN_ANSWER_BYTES, TxnOperation},
-    values::operations::Operations,
-};
+use crate::{shortcuts::Shortcut, values::operations::Operations};
 
 /// How a command runs. A *copy* is a copy-on-write snapshot of the keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,8 +44,8 @@ pub(super) enum Kind {
     Empty,
     /// Operations.
     Plain,
-    /// Operations in a transaction. `returns_much`: its results may fill the limit of a log entry.
-    Transaction { returns_much: bool },
+    /// Operations in a transaction.
+    Transaction,
     /// A copy, because it reads before it writes.
     Optimistic,
     /// FCALL: a copy, and before that its function's library.
@@ -58,12 +54,10 @@ pub(super) enum Kind {
 
 impl Kind {
     pub(super) fn of(Operations { list, transaction, .. }: &Operations) -> Self {
-        let returned =
-            || list.iter().map(TxnOperation::answer_limit).fold(0, usize::saturating_add);
         match transaction {
             _ if list.is_empty() => Self::Empty,
             None => Self::Plain,
-            Some(_) => Self::Transaction { returns_much: returned() >= MAX_TXN_ANSWER_BYTES },
+            Some(_) => Self::Transaction,
         }
     }
 }
@@ -99,12 +93,6 @@ pub(super) fn choose(facts: Facts, is_on: impl Fn(Shortcut) -> bool) -> Route {
         }
         _ if may_batch && (follows_batch || needs_copy && writes) => Route::Batch,
         _ if needs_copy => Route::Solo,
-        // In the log, it would not share an entry with the commands after it.
-        Kind::Transaction { returns_much: true }
-            if may_batch && writes && has_later && is_on(Shortcut::PipelinedExec) =>
-        {
-            Route::Batch
-        }
         Kind::Plain if may_batch && may_hold && has_later && is_on(Shortcut::Held) => Route::Held,
         _ => Route::Log,
     }
@@ -116,8 +104,7 @@ mod tests {
 
     #[test]
     fn any_write_can_be_forced_to_a_batch_or_solo_and_no_optimistic_one_goes_to_the_log() {
-        let kinds =
-            [Kind::Plain, Kind::Transaction { returns_much: true }, Kind::Optimistic, Kind::Call];
+        let kinds = [Kind::Plain, Kind::Transaction, Kind::Optimistic, Kind::Call];
         for (kind, bits) in kinds.into_iter().flat_map(|kind| (0..32).map(move |bits| (kind, bits)))
         {
             let [fits_batch, has_earlier, follows_batch, has_later, may_hold] =

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 
-use super::{Change, ELEMENT_BYTES, Shared, data::check_type};
+use super::{Change, ELEMENT_BYTES, Shared, Visit, data::check_type};
 use crate::{
     Cause, CollectionQuery, CollectionResult, Elements, Event, Fields, Outcome, Summary, ValueType,
-    error::Rejection, map::Record, time::UnixMillis,
+    Wanted, error::Rejection, map::Record, time::UnixMillis,
 };
 
 impl Change<'_> {
@@ -73,6 +73,11 @@ impl Change<'_> {
                 query.answer_at(self.feature_level, elements.as_deref(), self.answer_limit)
             }
         };
+        if let Wanted::Find { .. } = query.wanted {
+            let stored = current.and_then(Record::summary).map_or(0, |list| list.count);
+            self.meter.visit(Visit::Compare, stored as usize);
+        }
+        self.meter.visit(Visit::Answer, result.as_ref().map_or(0, |found| found.elements.len()));
         result.map(Outcome::Collection)
     }
 

@@ -1,4 +1,5 @@
-//! The meter: bounds the bytes of values that a write creates while it is applied.
+//! The meter: bounds the bytes of values that a write creates while it is applied, and the stored
+//! elements that an entry visits.
 //!
 //! A tiny write can rebuild a large value, and a follower cannot refuse a committed entry. So the
 //! places that create values count their bytes, and three limits follow the
@@ -9,6 +10,9 @@
 //! | new bytes of a write, once for each key | the memory of a rollback | `TooCostly` |
 //! | bytes of a command's large copies, each time | the time for copying and hashing | `TooCostly` |
 //! | both, and the returned values, of an entry | the same for many commands | `EntryFull` |
+//!
+//! From [`STOPPING_LEVEL`] on, an entry is also full once its [visits](Visit) have taken
+//! [`LONG_STEPS`].
 //!
 //! The counts depend only on keys and values, never on reference counts, the shape of a tree or the
 //! allocator. So all nodes agree. Every rule here is replicated state: a change needs a new feature
@@ -27,7 +31,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{ValueLimit, elements::MAX_RUN_BYTES, error::Rejection, map::Record};
+use crate::{STOPPING_LEVEL, ValueLimit, elements::MAX_RUN_BYTES, error::Rejection, map::Record};
 
 /// From this feature level on, apply is metered, and all members share large values.
 pub const METERED_LEVEL: u32 = 6;
@@ -41,6 +45,30 @@ const INDEX_BYTES: usize = 16;
 /// An entry is full once it has spent more than the allowance divided by this.
 const ENTRY_PART: u64 = 2;
 
+/// So many [steps](crate::Cost::steps) take long: about 20 ms with a million keys.
+pub const LONG_STEPS: usize = 8 * 1024;
+
+/// What an operation does with a stored element. The number is its time, in comparisons.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Visit {
+    /// Compares it with a given one.
+    Compare = 1,
+    /// Returns it, beside its neighbours.
+    Answer = 4,
+    /// Finds it in a tree, to remove it or by its name.
+    Seek = 16,
+}
+
+impl Visit {
+    /// The comparisons that take as long as a step.
+    pub(crate) const STEP: usize = 64;
+
+    /// The time for this many elements.
+    pub(crate) fn of(self, elements: usize) -> usize {
+        elements.saturating_mul(self as usize)
+    }
+}
+
 /// The counts of the present entry, command and write. Nothing outlasts an entry.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Meter {
@@ -48,6 +76,8 @@ pub(crate) struct Meter {
     allowance: Option<u64>,
     /// The bytes that the entry has created, copied and returned.
     spent: u64,
+    /// The time of the entry's visits. `None` below [`STOPPING_LEVEL`].
+    visits: Option<usize>,
     /// The bytes of the command's large copies.
     copied: u64,
     write: WriteCount,
@@ -82,7 +112,13 @@ impl MeterKey {
 impl Meter {
     pub(crate) fn begin_command(&mut self, feature_level: u32, limit: ValueLimit) {
         self.allowance = (feature_level >= METERED_LEVEL).then(|| limit.allowance());
+        self.visits = self.visits.or((feature_level >= STOPPING_LEVEL).then_some(0));
         self.copied = 0;
+    }
+
+    /// Counts visits of stored elements, which the request does not carry.
+    pub(crate) fn visit(&mut self, visit: Visit, elements: usize) {
+        self.visits = self.visits.map(|visits| visits.saturating_add(visit.of(elements)));
     }
 
     /// Counts the values that the command returns. They stay in memory until the entry ends.
@@ -93,6 +129,7 @@ impl Meter {
     /// Whether further commands must wait for the next entry.
     pub(crate) fn is_entry_full(&self) -> bool {
         self.allowance.is_some_and(|allowance| self.spent > allowance / ENTRY_PART)
+            || self.visits > Some(LONG_STEPS * Visit::STEP)
     }
 
     pub(super) fn begin_txn(&mut self, payload_bytes: usize) {

@@ -24,14 +24,14 @@ pub(crate) mod prefetch;
 pub(crate) mod staged;
 mod txn;
 
-pub use self::meter::METERED_LEVEL;
+pub use self::meter::{LONG_STEPS, METERED_LEVEL};
 pub(super) use self::{
     data::{check_type, parse_number},
     forecast::{
         ELEMENT_BYTES, Forecast, KeyForecast, LEAST_FIELD_BYTES, is_small, is_small_delta,
         is_small_number,
     },
-    meter::{Meter, MeterKey},
+    meter::{Meter, MeterKey, Visit},
 };
 
 use super::{
@@ -135,6 +135,11 @@ impl Change<'_> {
             self.shared = Shared::Taken;
         }
         *self.revision
+    }
+
+    /// Whether the command has a session, which keeps its outcome and so lowers this limit.
+    pub(super) fn is_in_session(&self) -> bool {
+        self.answer_limit < MAX_TXN_ANSWER_BYTES
     }
 
     /// Whether an edit may turn a hash into a tree, so that it can outgrow one packed value.

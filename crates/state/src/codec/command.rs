@@ -7,15 +7,15 @@ use super::{
     wire::{MAX_VARINT_BYTES, Reader, Writer},
 };
 use crate::{
-    Command, LoggedAnswer, Policy, SessionId, Stamp, WriteNumber,
-    command::operation::get_operation, time::UnixMillis,
+    Command, Edit, LoggedAnswer, MAX_EDIT_ELEMENTS, Operation, Policy, SessionId, Stamp,
+    TxnOperation, WriteNumber, command::operation::get_operation, time::UnixMillis,
 };
 
 /// Flags of a command.
 const HAS_SESSION: u8 = 1;
 /// The operation edits a hash. The decoder checks this against the operation.
 const EDITS_HASHES: u8 = 2;
-/// The operation's `elements_cost` follows the keyspace.
+/// The operation's `weight` follows the keyspace.
 const HAS_ELEMENTS: u8 = 4;
 /// The write's number follows the session.
 const HAS_NUMBER: u8 = 8;
@@ -37,9 +37,9 @@ pub fn encode_command(command: &Command) -> Bytes {
     let room = 32 + 48 * operation.count() + operation.payload_bytes() + answered;
     let mut out = Writer::with_capacity(room);
     out.u8(VERSION);
-    let elements = command.operation.elements_cost();
+    let elements = weight(operation);
     out.u8(flag(command.session.is_some(), HAS_SESSION)
-        | flag(command.operation.edits_hashes(), EDITS_HASHES)
+        | flag(edits_hashes(operation), EDITS_HASHES)
         | flag(elements > 0, HAS_ELEMENTS)
         | flag(command.number.is_some(), HAS_NUMBER)
         | flag(!answers.is_empty(), HAS_ANSWERS)
@@ -88,11 +88,53 @@ pub fn decode_command(bytes: Bytes) -> Result<Command, DecodeError> {
     if has_answers && answers.is_empty() {
         return Err(reader.inconsistent("it announces answers and has none"));
     }
-    if operation.edits_hashes() != edits_hashes || operation.elements_cost() != elements {
+    if self::edits_hashes(&operation) != edits_hashes || weight(&operation) != elements {
         return Err(reader.inconsistent("its flags do not match its operation"));
     }
     reader.finish()?;
     Ok(Command { keyspace, session, number, operation, answers, restored_metadata })
+}
+
+/// A number in the head of a command, which every release checks against the operation. It is a
+/// part of the format, and nothing else depends on it.
+fn weight(operation: &Operation) -> usize {
+    let of_branch = |branch: &[TxnOperation]| {
+        let of_part = |part: &TxnOperation| match part {
+            TxnOperation::Get(_) => 0,
+            TxnOperation::Query(..) => 1024,
+            TxnOperation::Write(write) => weight(write),
+        };
+        branch.iter().map(of_part).sum::<usize>()
+    };
+    let of_joined = |one: &Operation| match one {
+        Operation::Txn(txn) => weight(one) + 4 * txn.count(),
+        _ => weight(one),
+    };
+    match operation.unnamed() {
+        Operation::Set { value, value_type, .. } if value_type.has_elements() => {
+            2 + value.len() / 16
+        }
+        Operation::Edit { edit, .. } if edit.is_search() => 1024,
+        Operation::Edit { edit: Edit::RemoveSpan(_), .. } => 1024,
+        Operation::Edit { edit, .. } => 2 + edit.count(),
+        Operation::Take { take, .. } => {
+            2 + take.count.min(take.most_bytes).min(MAX_EDIT_ELEMENTS as u64) as usize
+        }
+        Operation::Transfer { .. } => 2,
+        Operation::Overwrite { .. } | Operation::Patch { .. } => 16,
+        Operation::Batch(all) => all.iter().map(of_joined).sum(),
+        Operation::Txn(txn) => of_branch(&txn.then).max(of_branch(&txn.otherwise)),
+        _ => 0,
+    }
+}
+
+/// A flag of the same kind: whether the operation edits a hash, or one in it does.
+fn edits_hashes(operation: &Operation) -> bool {
+    match operation.unnamed() {
+        Operation::Batch(all) => all.iter().any(edits_hashes),
+        Operation::Txn(txn) => txn.operations().filter_map(TxnOperation::write).any(edits_hashes),
+        other => matches!(other, Operation::EditHash { .. }),
+    }
 }
 
 /// What precedes a command's operation.

@@ -7,7 +7,7 @@
 //!
 //! | record | after the version |
 //! |---|---|
-//! | command | flags (1: session, 2: edits hashes, 4: elements, 8: number, 32: restores), keyspace, \[about how many elements it visits\], \[session, sequence, first unacknowledged\], \[start of the node (8 bytes little-endian), number, term\], \[bytes of restored stream metadata\], operation |
+//! | command | flags (1: session, 2: edits hashes, 4: elements, 8: number, 32: restores), keyspace, \[weight\], \[session, sequence, first unacknowledged\], \[start of the node (8 bytes little-endian), number, term\], \[bytes of restored stream metadata\], operation |
 //! | answers | with command flag 16, after the operation: count, each start, number and `bytes` |
 //! | operation | its number in the table (`crates/state/src/command/operation.rs`), and its fields as its `put` in `crates/state/src/operations` writes them |
 //! | edit | 1 add: names; 2 remove: names; 3 score: rule, count, each score and name; 4 increment: rule, score, name; 5 remove: span; 6 trim: first, last (signed); 7 push: end, flags (1: creates), elements; 8 replace: place (signed), element; 9 insert: flags (1: after), the other element, element; 10 remove equal ones: count (signed), element |

@@ -1,4 +1,4 @@
-//! Estimates what a command costs, before it runs.
+//! Estimates what a command costs before it runs, from what it carries and what its keys hold.
 //!
 //! Nodes use the estimate to size entries and messages, and to wait for memory. The state may
 //! change before the command is applied, so no result depends on the estimate: apply measures the
@@ -6,21 +6,20 @@
 
 use std::{cell::LazyCell, ops::Deref};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::{
-    Command, DELETE_SLICE, LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS, MAX_HASH_FIELDS, MAX_KEYSPACES,
-    MAX_VALUE_BYTES, Machine, Operation, Txn, TxnOperation, ValueType,
-    apply::ELEMENT_BYTES,
+    CollectionQuery, Command, DELETE_SLICE, Edit, Elements, LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS,
+    MAX_KEYSPACES, MAX_VALUE_BYTES, Machine, Operation, Txn, TxnOperation, ValueType, Wanted,
+    apply::{ELEMENT_BYTES, Visit},
     eviction::EVICTION_SLICE,
     keyspace::Keyspace,
-    operations::{COPY_COST, SEARCH_COST, TXN_COST},
 };
 
 /// The memory of an operation while it is applied: its decoded form, its key, and a rollback.
 const OPERATION_MEMORY: usize = 450;
 /// The work of an operation besides its bytes.
 const OPERATION_WORK: usize = 256;
-/// The most work of a read of elements. Its reply has a limit of its own.
-const READ_WORK: usize = 16 * 1024;
 /// Checking this many keys of a hashed read set takes one step.
 const READS_IN_STEP: usize = 32;
 /// Copying or returning this many bytes counts as one step. That limits such bytes in an entry, so
@@ -28,6 +27,8 @@ const READS_IN_STEP: usize = 32;
 const STEP_BYTES: usize = 4 * 1024;
 /// The assumed size of a packed element, to estimate how many elements a value has.
 const PACKED_BYTES: usize = 16;
+/// Operations and elements are many if they take this much memory besides their bytes.
+const MANY_OPERATIONS_MEMORY: usize = 10 * 1024 * 1024;
 
 /// The cost of a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,22 +44,50 @@ pub struct Cost {
     pub growth: usize,
     /// The bytes of the whole values that it would return now.
     pub returned_values: usize,
-    /// The most bytes of elements that it may return.
+    /// The bytes of the elements that it would return now.
     pub returned_elements: usize,
     /// The elements of lists that it compares.
     pub compared: usize,
     /// The [bytes](crate::Published::bytes) of its Pub/Sub messages.
     pub published: usize,
+    /// The part of `memory` that does not depend on the lengths of keys and values.
+    overhead: usize,
+    /// The time of its [visits](Visit) of stored elements, which `steps` includes in the end.
+    visits: usize,
 }
 
 impl Cost {
     /// The cost of a command. Most commands do not depend on the state, and do not call `state`.
     pub fn of<S: Deref<Target = Machine>>(command: &Command, state: impl FnOnce() -> S) -> Self {
-        let state = LazyCell::new(state);
+        Self::of_next(command, &LazyCell::new(state), &mut Added::default())
+    }
+
+    /// The costs of the commands of an entry. Each may meet the elements that earlier ones add.
+    pub fn of_entry(commands: &[Command], state: &Machine) -> impl Iterator<Item = Self> {
+        let (state, mut added) = (LazyCell::new(move || state), Added::default());
+        commands.iter().map(move |command| Self::of_next(command, &state, &mut added))
+    }
+
+    fn of_next<S: Deref<Target = Machine>>(
+        command: &Command,
+        state: &LazyCell<S, impl FnOnce() -> S>,
+        added: &mut Added,
+    ) -> Self {
         let stored = |key: &[u8]| state.stored_size(command.keyspace, key);
-        let mut estimate = Estimate { cost: Self::default(), longest: 0, stored: &stored };
+        let mut estimate = Estimate { cost: Self::default(), longest: 0, added, stored: &stored };
         estimate.add(&command.operation);
-        estimate.cost
+        let cost = estimate.cost;
+        Self {
+            steps: cost.steps + cost.visits / Visit::STEP,
+            work: cost.work.saturating_add(cost.visits),
+            memory: cost.memory + cost.overhead,
+            ..cost
+        }
+    }
+
+    /// Whether it has tens of thousands of operations, or several times as many elements.
+    pub fn has_many_operations(&self) -> bool {
+        self.overhead > MANY_OPERATIONS_MEMORY
     }
 
     fn max(self, other: Self) -> Self {
@@ -71,22 +100,35 @@ impl Cost {
             returned_elements: self.returned_elements.max(other.returned_elements),
             compared: self.compared.max(other.compared),
             published: self.published.max(other.published),
+            overhead: self.overhead.max(other.overhead),
+            visits: self.visits.max(other.visits),
         }
     }
 }
 
 /// The current size of a stored key; all 0 if the key is missing.
 #[derive(Default)]
-struct StoredSize {
+struct StoredSize<'a> {
     /// The bytes of its value, as a Get returns it.
     value: usize,
     /// The bytes that the key counts towards max memory.
     counted: usize,
     elements: usize,
+    tree: Option<&'a Elements>,
+}
+
+/// The most elements that earlier operations add to each key. Keys share a few counters.
+#[derive(Default)]
+struct Added([usize; 32]);
+
+impl Added {
+    fn to(&mut self, key: &[u8]) -> &mut usize {
+        &mut self.0[xxh3_64(key) as usize % 32]
+    }
 }
 
 impl Machine {
-    fn stored_size(&self, keyspace: u32, key: &[u8]) -> StoredSize {
+    fn stored_size(&self, keyspace: u32, key: &[u8]) -> StoredSize<'_> {
         let found = self.visible(keyspace).and_then(|all| Some((all, all.get(key)?)));
         let Some((keyspace, record)) = found else { return StoredSize::default() };
         let counted = keyspace.bytes_of(record) as usize;
@@ -95,25 +137,25 @@ impl Machine {
             ValueType::LargeHash => counted.min(MAX_VALUE_BYTES),
             _ => record.value().len(),
         };
-        StoredSize {
-            value,
-            counted,
-            elements: record.summary().map_or(0, |all| all.count as usize),
-        }
+        let elements = match record.value_type() {
+            ValueType::Hash => value.div_ceil(PACKED_BYTES),
+            _ => record.summary().map_or(0, |all| all.count as usize),
+        };
+        StoredSize { value, counted, elements, tree: keyspace.tree(record) }
     }
 }
 
 /// Adds up the cost of the operations of one command.
-#[derive(Clone, Copy)]
 struct Estimate<'a> {
     cost: Cost,
     /// The longest value that the command has written so far. Any key may have it by now.
     longest: usize,
+    added: &'a mut Added,
     /// Looks up a key in the current state.
-    stored: &'a dyn Fn(&[u8]) -> StoredSize,
+    stored: &'a dyn Fn(&[u8]) -> StoredSize<'a>,
 }
 
-impl Estimate<'_> {
+impl<'a> Estimate<'a> {
     /// Adds the cost of an operation. The match is exhaustive, so that a new operation needs a
     /// cost.
     fn add(&mut self, operation: &Operation) {
@@ -121,7 +163,7 @@ impl Estimate<'_> {
             Operation::Set { key, value, value_type, return_previous, .. } => {
                 self.returns(key, *return_previous);
                 let packed = if value_type.has_elements() { value.len() } else { 0 };
-                self.add_on_keys(operation, (packed / PACKED_BYTES).min(MAX_EDIT_ELEMENTS));
+                self.add_elements(operation, key, (packed / PACKED_BYTES).min(MAX_EDIT_ELEMENTS));
             }
             Operation::Delete { key, return_previous: returns, .. }
             | Operation::Touch { key, return_value: returns, .. } => {
@@ -135,25 +177,33 @@ impl Estimate<'_> {
             | Operation::KeepLock { .. }
             | Operation::Unlock { .. } => self.add_on_keys(operation, 0),
             Operation::EditHash { key, edit } => {
-                self.add_on_keys(operation, edit.fields());
-                self.cost.steps += COPY_COST - 1 + edit.fields().saturating_sub(MAX_HASH_FIELDS);
+                self.add_elements(operation, key, edit.fields());
                 // A new TTL may copy the field. Assume fields of the average size.
                 if let retimed @ 1.. = edit.retimed().count() {
                     let hash = (self.stored)(key);
                     self.add_metered(retimed * (hash.counted / hash.elements.max(1)));
                 }
             }
+            Operation::Edit { key, edit: Edit::RemoveSpan(span), .. } => {
+                self.add_on_keys(operation, 1);
+                // A packed collection loses any span in one move.
+                let stored = (self.stored)(key).tree.map_or(0, |all| span.len_in(all));
+                self.cost.visits += Visit::Seek.of(stored + *self.added.to(key));
+            }
             Operation::Edit { key, edit, .. } => {
-                self.add_on_keys(operation, edit.count());
+                self.add_elements(operation, key, edit.count());
                 self.add_search(key, edit.is_search());
             }
-            Operation::Take { .. } => {
+            Operation::Take { key, take, .. } => {
                 self.add_on_keys(operation, 0);
-                self.cost.returned_elements += operation.answer_limit();
+                self.cost.steps += 1;
+                let most = take.count.try_into().unwrap_or(usize::MAX);
+                self.answer(key, &(self.stored)(key), most, Visit::Seek, operation.answer_limit());
+                take.to.iter().for_each(|(to, _)| *self.added.to(to) += 1);
             }
-            Operation::Transfer { from, copies, .. } => {
+            Operation::Transfer { from, to, copies } => {
                 self.add_on_keys(operation, 0);
-                let source = (self.stored)(from);
+                let source = self.transfer(from, to);
                 self.longest = self.longest.max(source.counted);
                 self.cost.growth += if *copies { self.longest } else { 0 };
                 self.work(source.value);
@@ -177,9 +227,9 @@ impl Estimate<'_> {
                 self.cost.published +=
                     txn.messages.as_ref().map_or(0, |all| crate::Published::bytes_of(all.logged()));
             }
-            Operation::Relocate { from, .. } => {
-                self.add_beyond_keys(operation, COPY_COST);
-                self.cost.growth += (self.stored)(from).counted;
+            Operation::Relocate { from, to, .. } => {
+                self.add_beyond_keys(operation, 2);
+                self.cost.growth += self.transfer(from, to).counted;
             }
             Operation::DeleteSlice { .. } | Operation::DeleteSliceOf { .. } => {
                 self.add_beyond_keys(operation, DELETE_SLICE);
@@ -214,37 +264,91 @@ impl Estimate<'_> {
     /// Adds the conditions of a transaction, and the higher cost of its two branches.
     fn add_txn(&mut self, txn: &Txn) {
         let reads = txn.hashed_reads.as_ref().map_or(0, |reads| reads.keys.len());
-        self.cost.steps += TXN_COST * txn.compares.len() + reads / READS_IN_STEP;
+        self.cost.steps += txn.compares.len() + reads / READS_IN_STEP;
         // Earlier entries have the operations of a staged transaction, so its keys are unknown.
         self.work(if txn.staged.is_some() { usize::MAX } else { 0 });
-        self.cost.memory += 2 * txn.condition_bytes() + OPERATION_MEMORY * txn.compares.len();
-        let mut otherwise = *self;
+        self.cost.memory += 2 * txn.condition_bytes();
+        self.cost.overhead += OPERATION_MEMORY * txn.compares.len();
+        let before = self.cost;
         txn.then.iter().for_each(|part| self.add_part(part));
-        txn.otherwise.iter().for_each(|part| otherwise.add_part(part));
-        self.cost = self.cost.max(otherwise.cost);
+        let then = std::mem::replace(&mut self.cost, before);
+        txn.otherwise.iter().for_each(|part| self.add_part(part));
+        self.cost = self.cost.max(then);
     }
 
     fn add_part(&mut self, part: &TxnOperation) {
-        self.cost.steps += TXN_COST - 1;
         match part {
-            TxnOperation::Write(operation) => return self.add(operation),
-            TxnOperation::Get(key) => self.returns(key, true),
-            TxnOperation::Query(key, query) => {
-                self.cost.steps += SEARCH_COST;
-                self.cost.returned_elements += query.answer_limit();
-                self.work(query.answer_limit().min(READ_WORK));
-                self.add_search(key, part.is_search());
+            TxnOperation::Write(operation) => {
+                // To roll back, a transaction may copy the nodes of the trees that it changes.
+                self.cost.steps += 1;
+                return self.add(operation);
             }
+            TxnOperation::Get(key) => self.returns(key, true),
+            TxnOperation::Query(key, query) => self.add_query(key, query),
         }
         self.add_base_cost(part.payload_bytes(), 1);
+    }
+
+    fn add_query(&mut self, key: &[u8], query: &CollectionQuery) {
+        let number = |count: u64| count.try_into().unwrap_or(usize::MAX);
+        let (mut stored, most) = match &query.wanted {
+            Wanted::Count(_) | Wanted::Rank { .. } => return,
+            Wanted::Find { .. } => return self.add_search(key, true),
+            Wanted::Scores(names) | Wanted::Members(names) | Wanted::Deadlines(names) => {
+                self.cost.returned_elements += query.answer_limit();
+                return self.cost.visits += Visit::Seek.of(names.len());
+            }
+            Wanted::Fields(names) => ((self.stored)(key), names.len()),
+            Wanted::Scan { .. } => ((self.stored)(key), usize::MAX),
+            Wanted::Elements { most, .. } | Wanted::Random { count: most, .. } => {
+                ((self.stored)(key), number(*most))
+            }
+        };
+        // A tree knows how many elements a part has. A random choice may repeat them.
+        let most = match (&query.wanted, stored.tree) {
+            (Wanted::Random { repeats: true, .. }, _) => {
+                let average = stored.counted / stored.elements.max(1);
+                stored.elements = most.min(query.answer_limit());
+                stored.counted = stored.elements * average;
+                most
+            }
+            (_, Some(tree)) => most.min(query.cost(tree).steps + *self.added.to(key)),
+            (_, None) => most,
+        };
+        self.answer(key, &stored, most, Visit::Answer, query.answer_limit());
+    }
+
+    /// Adds an answer with at most `most` elements of a key, and at most `limit` bytes. Assumes
+    /// elements of the average size.
+    fn answer(&mut self, key: &[u8], of: &StoredSize, most: usize, visit: Visit, limit: usize) {
+        let count = most.min(of.elements + *self.added.to(key));
+        let bytes = count.saturating_mul(of.counted / of.elements.max(1)).min(limit);
+        self.cost.visits += visit.of(count);
+        self.cost.returned_elements += bytes;
+        self.add_metered(bytes);
+    }
+
+    /// Notes that a key gets the elements of another one, and returns the size of that.
+    fn transfer(&mut self, from: &[u8], to: &[u8]) -> StoredSize<'a> {
+        let source = (self.stored)(from);
+        *self.added.to(to) = (source.elements + *self.added.to(from)).max(*self.added.to(to));
+        source
+    }
+
+    /// Adds an operation that carries elements, and may add them to its key.
+    fn add_elements(&mut self, operation: &Operation, key: &[u8], elements: usize) {
+        self.add_on_keys(operation, elements);
+        if elements > 0 {
+            *self.added.to(key) += elements;
+        }
     }
 
     /// Adds an operation that changes only the keys that it names, and carries `elements` elements.
     fn add_on_keys(&mut self, operation: &Operation, elements: usize) {
         let (payload, overhead) = (operation.payload_bytes(), elements * ELEMENT_BYTES);
-        self.add_base_cost(payload, 1 + operation.elements_cost());
+        self.add_base_cost(payload, 1 + elements);
         self.longest = self.longest.max(payload);
-        self.cost.memory += overhead.saturating_sub(ELEMENT_BYTES);
+        self.cost.overhead += overhead.saturating_sub(ELEMENT_BYTES);
         self.cost.growth += Keyspace::counted(payload + overhead) as usize;
     }
 
@@ -257,7 +361,8 @@ impl Estimate<'_> {
     /// Adds the base cost of any operation with `payload` bytes.
     fn add_base_cost(&mut self, payload: usize, steps: usize) {
         self.cost.steps += steps;
-        self.cost.memory += 2 * payload + OPERATION_MEMORY;
+        self.cost.memory += 2 * payload;
+        self.cost.overhead += OPERATION_MEMORY;
         self.work(payload + OPERATION_WORK);
     }
 
@@ -275,7 +380,7 @@ impl Estimate<'_> {
         if is_search {
             let elements = (self.stored)(key).elements;
             self.cost.compared += elements;
-            self.work(elements);
+            self.cost.visits += Visit::Compare.of(elements + *self.added.to(key));
         }
     }
 

@@ -13,8 +13,8 @@ use crate::{
     planted::{self, Bug},
 };
 
-/// The most operations in a batch that may return a previous value. Their values together fit into
-/// [`MAX_BATCH_BYTES`], so an answer is never larger than the largest request.
+/// The most operations in a gRPC batch that may return a previous value. Their values together fit
+/// into [`MAX_BATCH_BYTES`], so an answer is never larger than the largest request.
 pub const MAX_BATCH_PREVIOUS: usize = MAX_BATCH_BYTES / MAX_VALUE_BYTES;
 /// The most bytes of values that a transaction may return. In a session, which keeps outcomes, the
 /// limit is [`MAX_VALUE_BYTES`].

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, marker::PhantomData};
 use bytes::Bytes;
 
 use crate::{
-    BootRecord, Cause, Command, Condition, Event, HashEdit, Longest, MAX_TXN_ANSWER_BYTES,
+    BootRecord, Cause, Command, Condition, Edit, Event, HashEdit, Longest, MAX_TXN_ANSWER_BYTES,
     MAX_VALUE_BYTES, ONE_ELEMENT_BYTES, Outcome, Policy, TableChange, TouchCondition, Touched, Ttl,
     TtlChange, ValueType,
     apply::{Change, Context, Forecast},
@@ -24,7 +24,7 @@ use crate::{
     command::{limits::validate_key, touches::Extent},
     error::{Error, Rejection, Result},
     map::Record,
-    operations::{Alone, Effort, Group, KeyFacts, OnKeys, Returned},
+    operations::{Alone, Group, KeyFacts, OnKeys, Returned},
 };
 
 /// The families of operations.
@@ -536,7 +536,18 @@ impl Operation {
 
     /// Whether it compares all elements of a list.
     pub fn is_search(&self) -> bool {
-        self.facts().is_some_and(|facts| facts.effort == Effort::Search)
+        matches!(self.unnamed(), Self::Edit { edit, .. } if edit.is_search())
+    }
+
+    /// Whether its answer or its time in apply grows with what its keys hold.
+    pub fn is_open_ended(&self) -> bool {
+        match self.unnamed() {
+            Self::Txn(txn) => {
+                txn.operations().any(|one| one.write().is_none_or(Self::is_open_ended))
+            }
+            Self::Edit { edit, .. } => edit.is_search() || matches!(edit, Edit::RemoveSpan(_)),
+            other => other.returns_value(),
+        }
     }
 
     /// Whether the client asks for a stored value, such as the previous one.
@@ -649,24 +660,6 @@ impl Operation {
             }
             _ => Ok(()),
         }
-    }
-
-    /// The estimated time for the operation's work on elements, in units of one plain operation.
-    pub(crate) fn elements_cost(&self) -> usize {
-        ask!(self, row =>
-            keys: row.facts().effort.of_elements(),
-            groups: row.elements_cost(),
-            alone: 0,
-        )
-    }
-
-    /// Whether it edits a hash, or an operation in it does.
-    pub(crate) fn edits_hashes(&self) -> bool {
-        ask!(self, row =>
-            keys: row.facts().effort == Effort::Hash,
-            groups: row.edits_hashes(),
-            alone: false,
-        )
     }
 
     /// Encodes the operation: its number, then its fields.

@@ -487,6 +487,11 @@ fn is_scanned_whole(elements: &Elements) -> bool {
 }
 
 impl Span {
+    /// How many of these elements it has.
+    pub(crate) fn len_in(&self, elements: &Elements) -> usize {
+        self.of(elements, false).len()
+    }
+
     pub(crate) fn payload_bytes(&self) -> usize {
         let bytes = |bound: &Bound<Bytes>| match bound {
             Bound::Included(name) | Bound::Excluded(name) => name.len(),

@@ -5,11 +5,11 @@
 
 use super::{
     Group,
-    txn::{HASHED_READS_FORM, LEAST_OPERATION_BYTES, TXN_COST},
+    txn::{HASHED_READS_FORM, LEAST_OPERATION_BYTES},
 };
 use crate::{
-    Command, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation,
-    Outcome, Touched,
+    Command, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_VALUE_BYTES, Operation, Outcome,
+    Touched,
     apply::Change,
     codec::{
         DecodeError,
@@ -21,6 +21,13 @@ use crate::{
     },
     error::{Error, Rejection, Result},
 };
+
+/// From this feature level on, a batch outside of a session *stops* before an
+/// [open-ended](Operation::is_open_ended) operation, once its entry is full or it has returned
+/// `STOP_BYTES`. The operations from there on get `EntryFull`, and the caller sends them again.
+pub const STOPPING_LEVEL: u32 = 8;
+/// The bytes of returned values beyond which a batch stops.
+const STOP_BYTES: usize = MAX_VALUE_BYTES;
 
 impl<'a> Group<'a> for row::Batch<'a> {
     fn form(&self) -> usize {
@@ -49,19 +56,8 @@ impl<'a> Group<'a> for row::Batch<'a> {
     }
 
     fn answer_limit(&self) -> usize {
-        self.operations.iter().map(Operation::answer_limit).sum()
-    }
-
-    fn elements_cost(&self) -> usize {
-        let of_one = |operation: &Operation| match operation {
-            Operation::Txn(txn) => TXN_COST * txn.count(),
-            _ => 0,
-        };
-        self.operations.iter().map(|one| one.elements_cost() + of_one(one)).sum()
-    }
-
-    fn edits_hashes(&self) -> bool {
-        self.operations.iter().any(Operation::edits_hashes)
+        let all: usize = self.operations.iter().map(Operation::answer_limit).sum();
+        all.min(STOP_BYTES + MAX_BATCH_BYTES)
     }
 
     fn touches(&self, visit: &mut impl FnMut(Touched<'a>)) {
@@ -83,7 +79,6 @@ impl<'a> Group<'a> for row::Batch<'a> {
                 operations.len()
             )));
         }
-        let (mut bytes, mut answered) = (0, 0);
         for operation in operations {
             let may_join = matches!(operation, Operation::Txn(txn) if txn.may_join());
             if !operation.is_plain() && !may_join {
@@ -93,17 +88,8 @@ impl<'a> Group<'a> for row::Batch<'a> {
                 ));
             }
             operation.check(command)?;
-            bytes += operation.payload_bytes();
-            answered += operation.answer_limit();
         }
-        validate_payload("batch", bytes, self.longest())?;
-        if answered > MAX_BATCH_BYTES {
-            return Err(Error::Invalid(format!(
-                "the operations of the batch may return {answered} bytes of values, and the limit \
-                 is {MAX_BATCH_BYTES}, as for {MAX_BATCH_PREVIOUS} previous values; split it"
-            )));
-        }
-        Ok(())
+        validate_payload("batch", self.payload_bytes(), self.longest())
     }
 
     fn put(&self, out: &mut Writer) {
@@ -134,8 +120,13 @@ impl<'a> Group<'a> for row::Batch<'a> {
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
         // After an `AnswerTooLarge`, all later operations get that rejection too. So they keep
         // their order when the caller sends the operation again with a higher limit.
-        let mut stopped = None;
-        let outcomes = self.operations.iter().map(|operation| {
+        let (mut stopped, mut answered) = (None, 0);
+        let may_stop = change.feature_level >= STOPPING_LEVEL && !change.is_in_session();
+        let outcomes = self.operations.iter().enumerate().map(|(index, operation)| {
+            let is_full = answered > STOP_BYTES || change.meter.is_entry_full();
+            if is_full && may_stop && index > 0 && operation.is_open_ended() {
+                stopped.get_or_insert(Rejection::EntryFull);
+            }
             // A lock that is taken again is a new key, and young. Its client has found it missing.
             if let Operation::Set { condition: crate::Condition::IfAbsent, .. } = operation {
                 change.keyspace.release_orders();
@@ -147,6 +138,7 @@ impl<'a> Group<'a> for row::Batch<'a> {
                 },
                 Some(rejection) => Err(Rejection::clone(rejection)),
             };
+            answered += done.as_ref().map_or(0, Outcome::value_bytes);
             done.unwrap_or_else(|rejection| {
                 if let Rejection::AnswerTooLarge { .. } = rejection {
                     stopped = Some(rejection.clone());

@@ -8,11 +8,11 @@
 //! A small collection is *packed* into its record, and a larger one is a tree. A list stores
 //! neighbouring elements in immutable *runs*, so an edit copies the runs that it changes.
 
-use super::{Effort, KeyFacts, OnKeys, Returned};
+use super::{KeyFacts, OnKeys, Returned};
 use crate::{
-    CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome, Right,
-    Summary, Take, ValueType, WATCH_LEVEL,
-    apply::{Change, Forecast, KeyForecast, MeterKey, Pass, check_type},
+    CollectionResult, Edit, Elements, End, Longest, Operation, Outcome, Right, Summary, Take,
+    ValueType, WATCH_LEVEL,
+    apply::{Change, Forecast, KeyForecast, MeterKey, Pass, Visit, check_type},
     codec::{
         DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
         wire::{Reader, Writer},
@@ -43,11 +43,6 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
             key: Some((self.key, Right::Write)),
             other: None,
             returned: Returned::Nothing,
-            effort: match self.edit {
-                edit if edit.is_search() => Effort::Search,
-                Edit::RemoveSpan(_) => Effort::Span,
-                edit => Effort::elements(edit.count()),
-            },
             fills: None,
         }
     }
@@ -150,18 +145,25 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
             Edit::Replace { at, .. } => as_redis && (-length..length).contains(at),
             _ => false,
         };
-        change.change_elements(key, value_type, current, reorders, |elements| edit.apply(elements))
+        let done =
+            change.change_elements(key, value_type, current, reorders, |all| edit.apply(all))?;
+        match (edit, &done) {
+            (Edit::RemoveSpan(_), Outcome::Collection(removed)) => {
+                change.meter.visit(Visit::Seek, removed.first().unwrap_or(0) as usize);
+            }
+            _ if edit.is_search() => change.meter.visit(Visit::Compare, summary.count as usize),
+            _ => {}
+        }
+        Ok(done)
     }
 }
 
 impl<'a> OnKeys<'a> for row::Take<'a> {
     fn facts(&self) -> KeyFacts<'a> {
-        let most = self.take.count.min(self.take.most_bytes).min(MAX_EDIT_ELEMENTS as u64);
         KeyFacts {
             key: Some((self.key, Right::Write)),
             other: self.take.to.as_ref().map(|(to, _)| (to, Right::Write)),
             returned: Returned::Elements(self.take.most_bytes),
-            effort: Effort::elements(most as usize),
             fills: None,
         }
     }
@@ -235,6 +237,8 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         check_type(value_type, source.as_ref())?;
         change.meter.count_run(source.as_ref(), None);
         let Some((to, end)) = &take.to else {
+            let stored = source.as_ref().and_then(Record::summary).map_or(0, |all| all.count);
+            change.meter.visit(Visit::Seek, stored.min(take.count) as usize);
             // When apply repeats an optimistic transaction, nobody needs the taken elements.
             let pass = change.pass;
             let taken = |elements: &mut Elements| match pass {

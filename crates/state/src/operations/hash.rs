@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{Effort, KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
+use super::{KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
 use crate::{
     CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
     MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueType, WATCH_LEVEL,
@@ -71,7 +71,6 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
             key: Some((self.key, Right::Write)),
             other: None,
             returned: Returned::Nothing,
-            effort: Effort::Hash,
             fills: None,
         }
     }

@@ -46,12 +46,13 @@ use super::{
     map::Record,
 };
 use crate::error::{Rejection, Result};
+pub use batch::STOPPING_LEVEL;
 pub use keyspaces::{DROP_REVISION_LEVEL, PLACEHOLDER_CAP};
-pub(super) use {overwrite::overwrite_part, txn::TXN_COST};
+pub(super) use overwrite::overwrite_part;
 
 /// An operation on up to two keys. Batches and transactions consist of such operations.
 pub(super) trait OnKeys<'a>: Sized {
-    /// Its keys, permissions and cost.
+    /// Its keys, its permissions, and what it returns.
     fn facts(&self) -> KeyFacts<'a>;
 
     /// Bytes of the values that it writes, without its keys.
@@ -103,8 +104,6 @@ pub(super) struct KeyFacts<'a> {
     pub(super) other: Option<(&'a Bytes, Right)>,
     /// The stored values that it returns.
     pub(super) returned: Returned,
-    /// How long it takes.
-    pub(super) effort: Effort,
     /// The token of the fill lease under which it writes, if any.
     pub(super) fills: Option<u64>,
 }
@@ -126,45 +125,6 @@ pub(super) enum Returned {
     Elements(u64),
 }
 
-/// How long an operation on keys takes to apply. The header of an encoded command has the total.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Effort {
-    /// The unit of cost, such as writing a string.
-    Plain,
-    /// It copies a whole hash.
-    Hash,
-    /// As long as this many plain operations.
-    Plains(usize),
-    /// It visits a span of elements.
-    Span,
-    /// It compares all elements of a list.
-    Search,
-}
-
-/// An edit of a value copies all of it, which takes about as long as this many plain operations.
-pub(super) const COPY_COST: usize = 16;
-/// What an operation on a collection costs besides its elements.
-const ELEMENTS_COST: usize = 2;
-/// A search may visit all elements of a large collection.
-pub(super) const SEARCH_COST: usize = 1024;
-
-impl Effort {
-    /// The effort of an operation on `count` elements.
-    fn elements(count: usize) -> Self {
-        Self::Plains(ELEMENTS_COST + count)
-    }
-
-    /// The work on elements, in plain operations. A hash edit counts as 0, because the log has a
-    /// flag for its cost.
-    pub(super) fn of_elements(self) -> usize {
-        match self {
-            Self::Plain | Self::Hash => 0,
-            Self::Plains(cost) => cost,
-            Self::Span | Self::Search => SEARCH_COST,
-        }
-    }
-}
-
 /// A batch or a transaction.
 pub(super) trait Group<'a>: Sized {
     /// Its variant of the encoding: an index into the numbers of its row in the table.
@@ -184,12 +144,6 @@ pub(super) trait Group<'a>: Sized {
 
     /// The most bytes of values that it may return.
     fn answer_limit(&self) -> usize;
-
-    /// The cost of its work on elements, in plain operations.
-    fn elements_cost(&self) -> usize;
-
-    /// Whether one of its operations edits a hash.
-    fn edits_hashes(&self) -> bool;
 
     /// Calls `visit` with each key that it reads or writes, and the permission that this needs.
     fn touches(&self, visit: &mut impl FnMut(Touched<'a>));

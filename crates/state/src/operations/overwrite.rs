@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{COPY_COST, Effort, KeyFacts, OnKeys, Returned};
+use super::{KeyFacts, OnKeys, Returned};
 use crate::{
     CollectionResult, Longest, Operation, Outcome, Right, ValueLimit, ValueType,
     apply::{Change, Forecast, KeyForecast, MeterKey, Shared, check_type},
@@ -98,7 +98,6 @@ impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
             key: Some((self.key(), Right::Write)),
             other: None,
             returned: Returned::Nothing,
-            effort: Effort::Plains(COPY_COST),
             fills: None,
         }
     }

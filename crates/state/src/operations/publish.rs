@@ -4,7 +4,7 @@
 //! messages a revision of its own, and hands them to its caller
 //! ([`Machine::take_messages`](crate::Machine::take_messages)).
 
-use super::{Effort, KeyFacts, OnKeys, Returned};
+use super::{KeyFacts, OnKeys, Returned};
 use crate::{
     Longest, Operation, Outcome, Published, TxnOperation,
     apply::{Change, Forecast},
@@ -23,8 +23,7 @@ pub const PUBLISH_LEVEL: u32 = row::Publish::LEVEL;
 impl<'a> OnKeys<'a> for row::Publish<'a> {
     /// It has no key. The node of the client checks the permissions for the channels.
     fn facts(&self) -> KeyFacts<'a> {
-        let (returned, effort) = (Returned::Nothing, Effort::Plain);
-        KeyFacts { key: None, other: None, returned, effort, fills: None }
+        KeyFacts { key: None, other: None, returned: Returned::Nothing, fills: None }
     }
 
     fn value_bytes(&self) -> usize {

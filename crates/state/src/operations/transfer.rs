@@ -1,7 +1,7 @@
 //! Transfer: renames or copies a key within its keyspace, as `RENAME` and `COPY` do. The target
 //! shares the source's value. The result is 0 if the source is missing, else 1.
 
-use super::{Effort, KeyFacts, OnKeys, Returned};
+use super::{KeyFacts, OnKeys, Returned};
 use crate::{
     CollectionResult, Longest, Operation, Outcome, Policy, Right,
     apply::{Change, Forecast, METERED_LEVEL, Shared},
@@ -20,7 +20,6 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
             key: Some((self.from, if *self.copies { Right::Read } else { Right::Write })),
             other: Some((self.to, Right::Write)),
             returned: Returned::Nothing,
-            effort: Effort::elements(0),
             fills: None,
         }
     }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Alone, AloneFacts, Group, SEARCH_COST, TableChange};
+use super::{Alone, AloneFacts, Group, TableChange};
 use crate::{
     CollectionQuery, Command, Edit, Longest, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES,
     MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, MESSAGES_LEVEL, Messages, Operation, Outcome, Relation,
@@ -35,10 +35,6 @@ pub const WATCH_LEVEL: u32 = 8;
 const MAX_JOINED_TXN: usize = 64;
 /// The most operations of a transaction that compare all elements of a list: LREM, LINSERT, LPOS.
 const MAX_TXN_SEARCHES: usize = 1000;
-
-/// An operation in a transaction takes about as long as this many others. The transaction keeps a
-/// copy of the keyspace to roll back, so each operation copies the nodes that it changes.
-pub(crate) const TXN_COST: usize = 4;
 
 /// The form (encoding in the log) of a transaction with [`Txn::independent`]. Form 0 is the
 /// default.
@@ -123,13 +119,12 @@ impl Txn {
         self.compares.len() + self.then.len().max(self.otherwise.len())
     }
 
-    /// Whether a batch may contain the transaction. It must be small and not optimistic, must
-    /// search no list, and its reply must certainly fit.
+    /// Whether a batch may contain the transaction. It must be small and not optimistic, and may
+    /// search one list.
     pub fn may_join(&self) -> bool {
         !self.is_optimistic()
             && self.count() <= MAX_JOINED_TXN
-            && self.answer_limit() < MAX_TXN_ANSWER_BYTES
-            && !self.operations().any(TxnOperation::is_search)
+            && self.operations().filter(|one| one.is_search()).nth(1).is_none()
     }
 
     /// Whether it is an optimistic transaction that may exceed the limits of other ones.
@@ -156,7 +151,7 @@ impl Txn {
     }
 
     /// The operations of both branches.
-    fn operations(&self) -> impl Iterator<Item = &TxnOperation> {
+    pub fn operations(&self) -> impl Iterator<Item = &TxnOperation> {
         self.then.iter().chain(&self.otherwise)
     }
 
@@ -262,12 +257,9 @@ impl TxnOperation {
         }
     }
 
-    fn elements_cost(&self) -> usize {
-        match self {
-            Self::Get(_) => 0,
-            Self::Query(..) => SEARCH_COST,
-            Self::Write(operation) => operation.elements_cost(),
-        }
+    /// The operation, if it is a write.
+    pub fn write(&self) -> Option<&Operation> {
+        if let Self::Write(write) = self { Some(write) } else { None }
     }
 
     /// All keys of the operation.
@@ -379,19 +371,6 @@ impl<'a> Group<'a> for row::Txn<'a> {
 
     fn answer_limit(&self) -> usize {
         self.txn.answer_limit()
-    }
-
-    fn elements_cost(&self) -> usize {
-        let of_branch =
-            |branch: &[TxnOperation]| branch.iter().map(TxnOperation::elements_cost).sum::<usize>();
-        of_branch(&self.txn.then).max(of_branch(&self.txn.otherwise))
-    }
-
-    fn edits_hashes(&self) -> bool {
-        self.txn.operations().any(|one| match one {
-            TxnOperation::Get(_) | TxnOperation::Query(..) => false,
-            TxnOperation::Write(operation) => operation.edits_hashes(),
-        })
     }
 
     fn touches(&self, visit: &mut impl FnMut(Touched<'a>)) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Effort, KeyFacts, OnKeys, Returned};
+use super::{KeyFacts, OnKeys, Returned};
 use crate::{
     Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
     Outcome, Right, Score, Summary, ValueType, Versioned, WATCH_LEVEL,
@@ -154,13 +154,10 @@ fn count_and_longest(
 
 impl<'a> OnKeys<'a> for row::Set<'a> {
     fn facts(&self) -> KeyFacts<'a> {
-        let elements = self.value_type.has_elements();
         KeyFacts {
             key: Some((self.key, Right::Write)),
             other: None,
             returned: if *self.return_previous { Returned::Value } else { Returned::Nothing },
-            // Estimates 16 bytes for each element, to avoid decoding the value.
-            effort: if elements { Effort::elements(self.value.len() / 16) } else { Effort::Plain },
             fills: match self.condition {
                 Condition::IfFilling(token) => Some(*token),
                 _ => None,
@@ -306,7 +303,6 @@ impl<'a> OnKeys<'a> for row::Delete<'a> {
             key: Some((self.key, Right::Write)),
             other: None,
             returned: if *self.return_previous { Returned::Value } else { Returned::Nothing },
-            effort: Effort::Plain,
             fills: None,
         }
     }
@@ -370,7 +366,6 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
             key: Some((self.key, Right::Write)),
             other: None,
             returned: Returned::Nothing,
-            effort: Effort::Plain,
             fills: None,
         }
     }
@@ -443,7 +438,6 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
             key: Some((self.key, Right::Write)),
             other: None,
             returned: if *self.return_value { Returned::Value } else { Returned::Nothing },
-            effort: Effort::Plain,
             fills: None,
         }
     }

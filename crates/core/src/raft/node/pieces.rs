@@ -48,11 +48,10 @@ threshold! {
 const USUAL_WHOLE_BYTES: usize = MAX_BATCH_BYTES + 256 * 1024;
 /// A piece has at most `USUAL_WHOLE_BYTES` divided by this number: about 1 MiB.
 const PIECES: usize = 4;
-/// A command with more [steps](Cost::steps) than this takes much memory.
-const MANY_STEPS: usize = 100_000;
-/// A command with more than `MANY_STEPS` is cut too, if it has more bytes than this.
-const MANY_STEPS_BYTES: usize = 256 * 1024;
-/// The longest wait for free memory of a command with more steps than `MANY_STEPS`.
+/// A command with [many operations](Cost::has_many_operations) is cut too, if it has more bytes
+/// than this.
+const MANY_OPERATIONS_BYTES: usize = 256 * 1024;
+/// The longest wait for free memory of such a command.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a command checks whether its keys are still held for a transaction (`key_locks`).
 const HELD_PAUSE: Duration = Duration::from_millis(20);
@@ -64,7 +63,7 @@ const HELD_PAUSE: Duration = Duration::from_millis(20);
 /// # Errors
 /// `ResourceExhausted` if the memory does not come.
 pub async fn wait_for_memory_in_turn(bytes: usize, cost: &Cost, deadline: Instant) -> Result<()> {
-    let has_many = cost.steps > MANY_STEPS;
+    let has_many = cost.has_many_operations();
     let end = if has_many { deadline.min(Instant::now() + MEMORY_TIMEOUT) } else { deadline };
     timeout_at(end, wait_for_memory(bytes as u64)).await.map_err(|_| Error::no_memory(bytes))
 }
@@ -78,7 +77,7 @@ pub async fn giving_way<T>(cost: &Cost, wait: impl Future<Output = Result<T>>) -
     tokio::select! {
         biased;
         ended = wait => ended,
-        () = memory::uncovered_promise(), if cost.steps > MANY_STEPS => {
+        () = memory::uncovered_promise(), if cost.has_many_operations() => {
             Err(Error::no_memory(cost.memory))
         }
     }
@@ -88,7 +87,7 @@ impl Node {
     /// Whether this encoded command must come in pieces.
     pub(crate) fn needs_pieces(&self, command: &Bytes, cost: &Cost) -> bool {
         let is_large = command.len() > WHOLE_BYTES.get()
-            || command.len() > MANY_STEPS_BYTES && cost.steps > MANY_STEPS;
+            || command.len() > MANY_OPERATIONS_BYTES && cost.has_many_operations();
         WHOLE_BYTES
             .reached_if(is_large && self.state().read().feature_level() >= LARGE_VALUES_LEVEL)
     }
@@ -253,7 +252,7 @@ mod tests {
         let pieces = |bytes: usize, whole| bytes.div_ceil(piece_bytes(bytes, whole));
         assert_eq!([1025, 60_000, 1 << 20].map(|bytes| pieces(bytes, 1024)), [4; 3]);
         assert_eq!(pieces(8 << 20, 1024), pieces(8 << 20, USUAL_WHOLE_BYTES));
-        for bytes in [MANY_STEPS_BYTES, 8 << 20] {
+        for bytes in [MANY_OPERATIONS_BYTES, 8 << 20] {
             assert_eq!(piece_bytes(bytes, USUAL_WHOLE_BYTES), USUAL_WHOLE_BYTES / PIECES);
         }
     }

@@ -143,7 +143,7 @@ impl<'a> MemberClient<'a> {
     }
 
     /// Sends encoded commands to the leader in one message. Returns one result for each command.
-    /// `answer_bytes` is about the most that they can have together.
+    /// `answer_bytes` is about what they have together.
     pub async fn forward(
         &self,
         id: pb::ForwardId,

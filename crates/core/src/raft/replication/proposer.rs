@@ -24,9 +24,9 @@
 //! - If openraft refuses an entry before appending it, because the leader lacks a lease for a
 //!   moment, the entry is proposed again. An entry that may have been appended never is. No entry
 //!   overtakes a refused one, because that one is not on the disk.
-//! - Apply postpones the rest of an entry that has become too costly. Those commands keep their
-//!   slot in the window and their order, and get another entry. The entries that are already in
-//!   flight overtake them.
+//! - Apply postpones the rest of an entry that costs far more than its estimate. Those commands
+//!   keep their slot in the window and their order, and get another entry. The entries that are
+//!   already in flight overtake them.
 //!
 //! # Not here
 //! Finding the leader (`service`), and the meaning of commands (`state`).

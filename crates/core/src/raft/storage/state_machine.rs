@@ -72,7 +72,7 @@ const _: () = assert!(state::MAX_SECTION_BYTES <= store::MAX_SECTION_BYTES);
 threshold! {
     /// An entry with more [steps](state::Cost::steps) is applied beside the event loop. The
     /// proposer fills entries only half as far, so this takes a large command.
-    const LONG_STEPS = 8 * 1024, at least 8;
+    const LONG_STEPS = state::LONG_STEPS, at least 8;
     /// After so many steps of a backlog, the other tasks of the event loop run.
     const SLICE_STEPS = 1024, at least 1;
 }
@@ -623,25 +623,21 @@ impl Change {
 
     /// The [work](state::Cost::work) of its commands. `None` for any other kind of entry.
     pub(crate) fn work(&self, machine: &Machine) -> Option<usize> {
-        let all = self.commands().iter().map(|command| state::Cost::of(command, || machine).work);
+        let all = state::Cost::of_entry(self.commands(), machine).map(|cost| cost.work);
         self.is_stamped().then(|| all.fold(0, usize::saturating_add))
     }
 
     /// About how long the entry takes in apply, as a number of plain operations.
     fn steps(&self, machine: &Machine) -> usize {
-        /// Comparing so many elements takes as long as an operation.
-        const STEP_ELEMENTS: usize = 64;
-        /// So does filling so many bytes of memory.
+        /// Filling so many bytes of memory takes as long as an operation.
         const STEP_BYTES: usize = 4096;
-        let steps = |command: &Command| match &command.operation {
+        let steps = |(command, cost): (&Command, state::Cost)| match &command.operation {
             // Earlier entries have its operations.
             Operation::Txn(txn) if txn.staged.is_some() => usize::MAX,
-            _ => {
-                let cost = state::Cost::of(command, || machine);
-                cost.steps + cost.compared / STEP_ELEMENTS + cost.memory / STEP_BYTES
-            }
+            _ => cost.steps + cost.memory / STEP_BYTES,
         };
-        self.commands().iter().map(steps).fold(1, usize::saturating_add)
+        let costs = state::Cost::of_entry(self.commands(), machine);
+        self.commands().iter().zip(costs).map(steps).fold(1, usize::saturating_add)
     }
 
     /// The memory for applying the entry's commands that were admitted under a higher value limit

@@ -63,9 +63,30 @@ struct CommandSteps {
     /// The index of the command in its entry.
     index: usize,
     keyspace: u32,
+    steps: Vec<(Place, Bytes, Step)>,
+}
+
+/// Where a write is in its command.
+#[derive(Debug, Clone, Copy, Default)]
+struct Place {
+    /// The index of its part of a batch.
+    part: Option<usize>,
     /// In a transaction, whether its conditions must hold or fail.
     branch: Option<bool>,
-    steps: Vec<(Bytes, Step)>,
+}
+
+impl Place {
+    /// Whether the write has run, in a command with this outcome.
+    fn has_run(self, outcome: &Outcome) -> bool {
+        let own = match (outcome, self.part) {
+            (Outcome::Batch(all), Some(part)) => all.get(part).unwrap_or(outcome),
+            _ => outcome,
+        };
+        match own {
+            Outcome::Txn { succeeded, .. } => self.branch == Some(*succeeded),
+            other => !matches!(other, Outcome::Rejected(_)),
+        }
+    }
 }
 
 /// What a write does with a key.
@@ -95,24 +116,14 @@ impl Deletions {
             return found;
         }
         for (index, &Command { keyspace, ref operation, .. }) in commands.iter().enumerate() {
-            let mut add = |branch, writes: &mut dyn Iterator<Item = &Operation>| {
-                let mut steps = Vec::new();
-                writes.for_each(|write| add_steps(write, &watched, &mut steps));
-                for (key, step) in steps.iter().filter(|(_, step)| *step != Step::Deletes) {
-                    let sighting = found.sightings.entry((keyspace, key.clone())).or_default();
-                    sighting.is_retimed |= matches!(step, Step::Retimes(_));
-                }
-                if !steps.is_empty() {
-                    found.commands.push(CommandSteps { index, keyspace, branch, steps });
-                }
-            };
-            match operation {
-                Operation::Batch(all) => add(None, &mut all.iter()),
-                Operation::Txn(txn) => {
-                    add(Some(true), &mut txn.then.iter().filter_map(write_of));
-                    add(Some(false), &mut txn.otherwise.iter().filter_map(write_of));
-                }
-                single => add(None, &mut std::iter::once(single)),
+            let mut steps = Vec::new();
+            add_steps(operation, Place::default(), &watched, &mut steps);
+            for (_, key, step) in steps.iter().filter(|(.., step)| *step != Step::Deletes) {
+                let sighting = found.sightings.entry((keyspace, key.clone())).or_default();
+                sighting.is_retimed |= matches!(step, Step::Retimes(_));
+            }
+            if !steps.is_empty() {
+                found.commands.push(CommandSteps { index, keyspace, steps });
             }
         }
         found
@@ -125,13 +136,10 @@ impl Deletions {
                 watched.deadlines.entry(keyspace).or_default().add(&sighting);
             }
         }
-        for CommandSteps { index, keyspace, branch, steps } in writes.commands {
+        for CommandSteps { index, keyspace, mut steps } in writes.commands {
             let Some(Applied { revision, clock, outcome }) = outcomes.get(index) else { continue };
-            let has_effect = match outcome {
-                Outcome::Txn { succeeded, .. } => branch == Some(*succeeded),
-                other => !matches!(other, Outcome::Rejected(_)),
-            };
-            for (key, sequel) in deleted_by(steps, *clock).into_iter().filter(|_| has_effect) {
+            steps.retain(|(place, ..)| place.has_run(outcome));
+            for (key, sequel) in deleted_by(steps, *clock) {
                 let mut all = self.0.lock();
                 let Some(watched) = all.get_mut(&key) else { continue };
                 // The pops of a command know only its last revision. If one of them follows the
@@ -144,21 +152,32 @@ impl Deletions {
     }
 }
 
-fn write_of(step: &TxnOperation) -> Option<&Operation> {
-    if let TxnOperation::Write(write) = step { Some(write) } else { None }
-}
-
 /// Adds what a write does with watched keys.
 fn add_steps(
     write: &Operation,
+    place: Place,
     watched: &HashMap<Bytes, WatchedKey>,
-    steps: &mut Vec<(Bytes, Step)>,
+    steps: &mut Vec<(Place, Bytes, Step)>,
 ) {
     let mut flush = |partitions: PartitionSet, prefix: &[u8]| {
         let is_flushed = |key: &&Bytes| key.starts_with(prefix) && partitions.has(partition(key));
-        steps.extend(watched.keys().filter(is_flushed).map(|key| (key.clone(), Step::Deletes)));
+        steps.extend(
+            watched.keys().filter(is_flushed).map(|key| (place, key.clone(), Step::Deletes)),
+        );
     };
     let step = match write {
+        Operation::Batch(all) => {
+            let add = |(at, one)| add_steps(one, Place { part: Some(at), ..place }, watched, steps);
+            return all.iter().enumerate().for_each(add);
+        }
+        Operation::Txn(txn) => {
+            for (holds, branch) in [(true, &txn.then), (false, &txn.otherwise)] {
+                let place = Place { branch: Some(holds), ..place };
+                let writes = branch.iter().filter_map(TxnOperation::write);
+                writes.for_each(|write| add_steps(write, place, watched, steps));
+            }
+            return;
+        }
         // Only the first slice of a flush counts: later ones spare keys that were written since.
         Operation::DeleteSlice { prefix, up_to: 0, .. } => return flush(PartitionSet::ALL, prefix),
         Operation::DeleteSliceOf { partitions, prefix, up_to: 0, .. } => {
@@ -166,7 +185,7 @@ fn add_steps(
         }
         // A deletion with the name of another command, such as RENAME, does not count.
         Operation::Named { write, .. } if !matches!(**write, Operation::Delete { .. }) => {
-            return add_steps(write, watched, steps);
+            return add_steps(write, place, watched, steps);
         }
         Operation::Delete { if_version: None, .. } => Step::Deletes,
         Operation::Touch { change: TtlChange::At(at), condition: TouchCondition::None, .. } => {
@@ -178,13 +197,13 @@ fn add_steps(
         _ => Step::Fills,
     };
     let keys = write.keys().filter_map(|key| watched.get_key_value(key));
-    steps.extend(keys.map(|(key, _)| (key.clone(), step)));
+    steps.extend(keys.map(|(key, _)| (place, key.clone(), step)));
 }
 
 /// The keys that the steps of a command delete, if it is applied at this time.
-fn deleted_by(steps: Vec<(Bytes, Step)>, clock: UnixMillis) -> HashMap<Bytes, Sequel> {
+fn deleted_by(steps: Vec<(Place, Bytes, Step)>, clock: UnixMillis) -> HashMap<Bytes, Sequel> {
     let mut deleted = HashMap::new();
-    for (key, step) in steps {
+    for (_, key, step) in steps {
         let sequel = match (deleted.get(&key), step) {
             (_, Step::Deletes) => Sequel::Nothing,
             (_, Step::Retimes(Some(at))) if at <= clock => Sequel::Nothing,
@@ -248,5 +267,34 @@ impl Drop for DeletionWatch {
         if all.is_empty() {
             all.shrink_to(IDLE_CAPACITY);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{error::Rejection, state::Txn};
+
+    #[test]
+    fn a_deletion_in_a_batch_counts_if_it_has_run() {
+        let delete = |key: &'static str| Operation::Delete {
+            key: key.into(),
+            if_version: None,
+            return_previous: false,
+        };
+        let multi = |key| {
+            Operation::Txn(Txn { then: vec![TxnOperation::Write(delete(key))], ..Txn::default() })
+        };
+        let ran = |succeeded| Outcome::Txn { succeeded, results: Vec::new() };
+        let batch = Operation::Batch(vec![multi("a"), multi("b"), delete("c"), delete("d")]);
+        let stopped = Outcome::Rejected(Rejection::EntryFull);
+        let outcome = Outcome::Batch(vec![ran(true), ran(false), Outcome::Done, stopped]);
+
+        let (all, keys) = (Arc::new(Deletions::default()), ["a", "b", "c", "d"].map(Bytes::from));
+        let watch = DeletionWatch::new(Arc::clone(&all));
+        watch.add(&keys);
+        let applied = Applied { revision: 2, clock: UnixMillis(0), outcome };
+        all.applied(all.among(&[Command::new(batch)]), &[applied]);
+        assert_eq!(keys.map(|key| watch.is_deleted_after(0, &key, 1)), [true, false, true, false]);
     }
 }

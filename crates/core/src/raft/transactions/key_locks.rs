@@ -226,11 +226,8 @@ fn touched_keys(command: &Command) -> HashSet<u64> {
     let mut visit = |operation: &Operation| match operation {
         Operation::Txn(txn) => {
             txn.compares.iter().map(|compare| &compare.key).for_each(&mut add);
-            for one in txn.then.iter().chain(&txn.otherwise) {
-                if let TxnOperation::Write(operation) = one {
-                    operation.keys().for_each(&mut add);
-                }
-            }
+            let writes = txn.operations().filter_map(TxnOperation::write);
+            writes.flat_map(Operation::keys).for_each(&mut add);
         }
         operation => operation.keys().for_each(&mut add),
     };

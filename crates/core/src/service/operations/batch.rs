@@ -6,8 +6,9 @@
 //! command of the writes. A read never moves past a write. On a slow network each group costs a
 //! round trip, so a few reads join any write beside them.
 //!
-//! A *Take* is a pop from a collection. A *search* is an operation that compares all elements of a
-//! list. `executor` splits a group again if its command is refused as a whole.
+//! A *Take* is a pop from a collection. A group does not guess what its operations will return or
+//! visit: apply [stops](crate::state::STOPPING_LEVEL) a command that has done enough. `executor`
+//! then sends the rest again, and splits a group whose command is refused as a whole.
 
 use std::collections::VecDeque;
 
@@ -36,9 +37,6 @@ threshold! {
     /// On a slow network, up to this many reads in a row join a command. More are worth their own
     /// round trip.
     const FEW_READS = 16, at least 1;
-    /// The most operations of a command that compare all elements of a list, so that others have a
-    /// turn.
-    const MOST_SEARCHES = 4, at least 1;
 }
 
 /// Consecutive requests that are executed together.
@@ -112,10 +110,6 @@ pub(crate) struct Writes {
     pub(crate) reads: Option<Consistency>,
     /// Bytes of keys and values.
     bytes: usize,
-    /// The most bytes of values that the writes return.
-    answered: usize,
-    /// The number of searches among the operations.
-    searches: usize,
     /// The most bytes that a Take may return.
     pub(crate) take_room: usize,
 }
@@ -166,7 +160,7 @@ impl RequestBatch {
                 for read in reads.iter().cloned() {
                     writes.push_read(read, *consistency);
                 }
-                if writes.searches > 0 || !writes.have_room_for(&write.operation) {
+                if !writes.have_room_for(&write.operation) {
                     return Some(Request::Write(write));
                 }
                 writes.push(write.operation);
@@ -271,6 +265,11 @@ impl RequestBatch {
         }
     }
 
+    /// Whether the group has a Take.
+    pub(super) fn takes(&self) -> bool {
+        matches!(&self.operations, Operations::Writes(writes) if writes.takes() > 0)
+    }
+
     /// Whether the group writes.
     pub fn is_write(&self) -> bool {
         matches!(self.operations, Operations::Writes(_))
@@ -321,8 +320,6 @@ impl Writes {
             size: 0,
             reads: None,
             bytes: 0,
-            answered: 0,
-            searches: 0,
             take_room: usize::MAX,
         }
     }
@@ -331,15 +328,12 @@ impl Writes {
         self.size += read.keys().len();
         self.bytes += read.key_bytes();
         self.reads = Some(consistency);
-        self.searches += searches(&read);
         self.operations.push(BatchItem::Read(read));
     }
 
     fn push(&mut self, operation: Operation) {
         self.size += 1;
         self.bytes += operation.payload_bytes();
-        self.answered += operation.answer_limit();
-        self.searches += usize::from(operation.is_search());
         self.operations.push(BatchItem::Write(operation));
     }
 
@@ -361,9 +355,6 @@ impl Writes {
             && !(is_txn(operation) && self.reads.is_some())
             && self.are_joinable()
             && self.bytes + operation.payload_bytes() <= MAX_BATCH_BYTES
-            && self.answered + operation.answer_limit() <= MAX_BATCH_BYTES
-            && !MOST_SEARCHES
-                .reached_if(self.searches >= MOST_SEARCHES.get() && operation.is_search())
     }
 
     fn have_room_for_read(&self, read: &ReadKeys) -> bool {
@@ -372,8 +363,6 @@ impl Writes {
             && self.reads.is_none_or(|reads| reads == read.consistency)
             && self.bytes + read.read.key_bytes() <= MAX_BATCH_BYTES
             && self.size + read.read.keys().len() <= MAX_BATCH_OPERATIONS
-            && !MOST_SEARCHES
-                .reached_if(self.searches + searches(&read.read).max(1) > MOST_SEARCHES.get())
     }
 
     /// Whether a read should join the command, because enough writes follow in `later`. Each write
@@ -440,9 +429,12 @@ impl Writes {
         self.operations.iter().filter(is_take).count()
     }
 
-    /// Whether an operation may exceed the limit of the reply, which stops the operations after it.
+    /// Whether apply may stop at an operation, because of its result or of those before it.
     pub(super) fn may_stop(&self) -> bool {
-        self.takes() > 0 || self.operations.len() > 1 && self.answered > 0 && self.have_txns()
+        let is_open_ended =
+            |one: &BatchItem| matches!(one, BatchItem::Write(write) if write.is_open_ended());
+        let is_batch = self.operations.len() > 1 && self.operations.iter().any(is_open_ended);
+        self.session.is_none() && (is_batch || self.takes() > 0)
     }
 
     /// The operations at these indexes.
@@ -460,6 +452,17 @@ impl Writes {
     /// Each operation in a group of its own.
     pub(crate) fn singly(self, keyspace: &KeyspaceName) -> VecDeque<RequestBatch> {
         self.requests(keyspace).map(RequestBatch::new).collect()
+    }
+
+    /// The same operations in smaller groups. With halves, few operations are sent again and again.
+    pub(super) fn divided(self, keyspace: &KeyspaceName) -> VecDeque<RequestBatch> {
+        if self.reads.is_some() {
+            return self.apart(keyspace);
+        }
+        let places: Vec<_> = (0..self.operations.len()).collect();
+        let group = |half| Operations::Writes(self.at(half));
+        let halves = places.chunks(places.len().div_ceil(2).max(1)).map(group);
+        halves.map(|operations| RequestBatch { keyspace: keyspace.clone(), operations }).collect()
     }
 
     /// The same operations in groups that have only reads or only writes.
@@ -500,10 +503,6 @@ fn are_few<'a>(first: &ReadKeys, later: impl Iterator<Item = &'a Request>) -> bo
     !FEW_READS.reached_if(first.read.keys().len() + later.sum::<usize>() > FEW_READS.get())
 }
 
-fn searches(read: &AtomicRead) -> usize {
-    read.operations().filter(TxnOperation::is_search).count()
-}
-
 /// Whether an operation may share a command with others.
 fn may_join(operation: &Operation) -> bool {
     let is_small = match operation {
@@ -524,11 +523,8 @@ fn visit_written(operation: &Operation, visit: &mut impl FnMut(&Bytes)) {
     match operation {
         Operation::Batch(all) => all.iter().flat_map(Operation::keys).for_each(visit),
         Operation::Txn(txn) => {
-            for one in txn.then.iter().chain(&txn.otherwise) {
-                if let TxnOperation::Write(write) = one {
-                    visit_written(write, visit);
-                }
-            }
+            let writes = txn.operations().filter_map(TxnOperation::write);
+            writes.for_each(|write| visit_written(write, visit));
         }
         one => one.keys().for_each(visit),
     }

@@ -6,8 +6,8 @@
 //!
 //! A group may return fewer results than it has requests. The other requests are *deferred*: they
 //! come back as new groups, which the caller executes next. That happens if the reply has no room
-//! for more values, if a read must wait for its work quota, or if a command was refused as a whole
-//! and its operations may succeed in smaller groups.
+//! for more values, if a read must wait for its work quota, if apply has stopped a command, or if a
+//! command was refused as a whole and its operations may succeed in smaller groups.
 //!
 //! A *Take* is a pop from a collection.
 
@@ -321,18 +321,15 @@ impl Frontend {
             BatchItem::Write(write) => self.check_write(id, write, ctx),
         };
         let refused = self.refused(&keyspace, writes.operations.len(), check, ctx).await?;
-        // The command consumes the operations. So keep a copy for each way in which it may have to
-        // be split and run again:
-        // - `apart`: with reads, it may be refused as a whole because of its size, or a full disk.
-        // - `of_several_levels`: during an upgrade, the cluster may not know all of its operations.
-        // - `with_removals`: a full disk accepts its removals, but not its other writes.
-        // - `stoppable`: an operation may exceed the limit of the reply, which stops the later
-        //   ones.
-        let apart = writes.reads.map(|_| writes.clone());
-        let of_several_levels = writes.are_of_several_levels().then(|| writes.clone());
-        let with_removals =
-            (apart.is_none() && writes.mix_removals_with_growth()).then(|| writes.clone());
-        let stoppable = writes.may_stop().then(|| writes.clone());
+        // The command consumes the operations. So keep a copy if they may have to run again:
+        // - With reads, the command may be refused as a whole because of its size, or a full disk.
+        // - During an upgrade, the cluster may not know all of its operations.
+        // - A full disk accepts its removals, but not its other writes.
+        // - Apply may stop before the end.
+        let (has_reads, may_stop) = (writes.reads.is_some(), writes.may_stop());
+        let has_removals = writes.mix_removals_with_growth();
+        let may_run_again = has_reads || may_stop || has_removals || writes.are_of_several_levels();
+        let copy = may_run_again.then(|| writes.clone());
         let Writes { session, operations, take_room, .. } = writes;
         let mut operations = without(operations, &refused);
         for operation in &mut operations {
@@ -344,7 +341,7 @@ impl Frontend {
         // be that request's result instead, so `as_command` wraps the write in a batch.
         let in_place = overflow == Overflow::Refuse;
         let sizes: Option<Vec<_>> =
-            apart.as_ref().map(|_| operations.iter().map(BatchItem::size).collect());
+            has_reads.then(|| operations.iter().map(BatchItem::size).collect());
         let (operation, count) = as_command(operations, in_place);
         let is_expected = operation.expected_outcome();
         let write = Write { keyspace: keyspace.clone(), session, operation };
@@ -352,29 +349,31 @@ impl Frontend {
             Some(_) => self.write(write, ctx).await,
             None => self.write_in_any_slots(write, ctx).await,
         };
-        // A full disk refuses only the writes.
-        if let (Err(Error::ResourceExhausted(_)), Some(writes)) = (&written, &apart) {
-            return Ok(BatchResult::deferring(writes.clone().apart(&keyspace)));
-        }
-        if let Some(writes) = with_removals.filter(|_| written.as_ref().is_err_and(is_disk_full)) {
-            return Ok(BatchResult::deferring(writes.by_disk_use(&keyspace)));
-        }
-        let (id, applied) = match (written, of_several_levels) {
-            // The cluster refuses only some of them, until its upgrade is finished.
-            (Err(Error::Unimplemented(_)), Some(writes)) => {
-                return Ok(BatchResult::deferring(writes.singly(&keyspace)));
+        let ((id, applied), mut copy) = match (written, copy) {
+            // A full disk refuses only the writes.
+            (Err(Error::ResourceExhausted(_)), Some(writes)) if has_reads => {
+                return Ok(BatchResult::deferring(writes.apart(&keyspace)));
             }
-            (written, _) => written?,
+            (Err(error), Some(writes)) if has_removals && is_disk_full(&error) => {
+                return Ok(BatchResult::deferring(writes.by_disk_use(&keyspace)));
+            }
+            // The cluster refuses only some of them, or so many together.
+            (Err(Error::Unimplemented(_) | Error::Invalid(_)), Some(writes))
+                if writes.operations.len() > 1 =>
+            {
+                return Ok(BatchResult::deferring(writes.divided(&keyspace)));
+            }
+            (written, copy) => (written?, copy),
         };
         let (revision, clock) = (applied.revision, applied.clock);
-        if let Some(writes) = apart {
+        if let Some(writes) = copy.take_if(|_| has_reads) {
             if is_too_large(&applied.outcome) {
                 let deferred = writes.apart(&keyspace);
                 return Ok(BatchResult { revision, clock, ..BatchResult::deferring(deferred) });
             }
             self.note_reads(id, writes, ctx).await;
         }
-        let outcomes = match (applied.outcome, count) {
+        let mut outcomes = match (applied.outcome, count) {
             (Outcome::Batch(outcomes), Some(count)) if outcomes.len() == count => outcomes,
             (Outcome::Txn { results, .. }, Some(count)) if results.len() == count => {
                 by_request(results, sizes)
@@ -389,6 +388,14 @@ impl Frontend {
             (outcome, None) if is_expected(&outcome) => vec![outcome],
             _ => return Err(wrong_outcome(session)),
         };
+        let is_stop = |one: &Outcome| {
+            matches!(
+                one,
+                Outcome::Rejected(Rejection::AnswerTooLarge { .. } | Rejection::EntryFull)
+            )
+        };
+        let stop = outcomes.iter().position(is_stop).filter(|_| may_stop && copy.is_some());
+        let stop = stop.and_then(|place| outcomes.drain(place..).next());
         let results = outcomes.into_iter().map(|outcome| {
             let outcome = match outcome {
                 Outcome::Rejected(rejection) => {
@@ -402,29 +409,24 @@ impl Frontend {
             done.take_from(value_bytes, overflow);
             done
         });
-        let mut results: Vec<_> = results.collect();
-        let mut deferred = VecDeque::new();
-        // Apply has stopped at an operation whose result was too large. Defer the rest.
-        if let Some(mut writes) = stoppable
-            && let Some(place) = results.iter().position(Completed::is_too_large)
-        {
-            results.truncate(place);
-            results = merge(results, refused);
+        let (mut results, mut deferred) = (merge(results.collect(), refused), VecDeque::new());
+        if let Some((stop, mut writes)) = stop.zip(copy) {
             let mut rest = writes.operations.split_off(results.len());
-            // A Take runs again with the highest limit, unless it had that already. Otherwise the
-            // operation fails.
+            // The result was too large. A Take runs again with the highest limit, unless it had
+            // that already. Otherwise the operation fails.
             match rest.first().and_then(|one| one.with_room(ANY_ELEMENT_ROOM)) {
+                _ if stop.is_postponed() => {}
                 Some(wider) => rest[0] = wider,
                 None => {
                     let limit = MAX_TXN_ANSWER_BYTES.min(take_room) as u64;
-                    results.push(Completed::failed(Rejection::AnswerTooLarge { limit }.into()));
+                    let error = Rejection::AnswerTooLarge { limit }.into();
+                    self.count_refusal(&error);
+                    results.push(Completed::failed(error));
                     rest = rest.split_off(1.min(rest.len()));
                 }
             }
             writes.operations = rest;
-            deferred = writes.apart(&keyspace);
-        } else {
-            results = merge(results, refused);
+            deferred = writes.divided(&keyspace);
         }
         Ok(BatchResult { deferred, ..BatchResult::new(revision, clock, results) })
     }
@@ -594,10 +596,6 @@ impl Completed {
     pub fn failed(error: Error) -> Self {
         Self { outcome: Err(error), ttl_clock: UnixMillis::default() }
     }
-
-    fn is_too_large(&self) -> bool {
-        matches!(self.outcome, Err(Error::Rejected(Rejection::AnswerTooLarge { .. })))
-    }
 }
 
 /// The error of a read for which the answer to its batch has no room.
@@ -695,12 +693,15 @@ fn merge(results: Vec<Completed>, refused: Vec<(usize, Error)>) -> Vec<Completed
     merged
 }
 
-/// Divides requests into groups, in order.
+/// Divides the requests of a gRPC batch into groups, in order. A Take may fill the rest of the
+/// answer, so a group has only one.
 fn groups(requests: Vec<Request>, has_slow_network: bool) -> VecDeque<RequestBatch> {
     let mut groups: VecDeque<RequestBatch> = VecDeque::new();
     let mut requests = VecDeque::from(requests);
     while let Some(request) = requests.pop_front() {
-        let request = match groups.back_mut() {
+        let takes =
+            matches!(request, Request::Write(Write { operation: Operation::Take { .. }, .. }));
+        let request = match groups.back_mut().filter(|group| !(takes && group.takes())) {
             Some(group) => group.add(request, requests.iter(), has_slow_network),
             None => Some(request),
         };

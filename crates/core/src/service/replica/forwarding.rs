@@ -17,8 +17,8 @@ use crate::{
     error::{Error, NodeRef, Result},
     planted::{self, Bug},
     raft::{
-        DispatchState, EncodedCommand, ForwardId, MAX_FORWARDED, Node, NumberedTxn, TxnResult,
-        Window, error_texts::is_outcome_in_log,
+        DispatchState, EncodedCommand, ForwardId, MAX_FORWARDED, MAX_FORWARDED_ANSWER_BYTES, Node,
+        NumberedTxn, TxnResult, Window, error_texts::is_outcome_in_log,
     },
     state::{Applied, MAX_BATCH_BYTES},
     threshold,
@@ -29,8 +29,8 @@ const MAX_QUEUED: usize = 16 * 1024;
 threshold! {
     /// The most messages to the leader in flight. More small ones overlap on a slow network.
     const MESSAGES_IN_FLIGHT = 4, at least 1;
-    /// The most bytes of answers to one message, so that they fit into a peer message.
-    const MAX_ANSWER_BYTES = 8 * 1024 * 1024, at least 256;
+    /// The most bytes of expected answers to one message.
+    const MAX_ANSWER_BYTES = MAX_FORWARDED_ANSWER_BYTES, at least 256;
 }
 
 /// How far the deadlines in a message of transactions may exceed that of the first. The leader gets
@@ -66,7 +66,7 @@ pub(crate) trait Forward: Clone + Send + Sync + 'static {
     /// Its size in the message.
     fn bytes(&self) -> usize;
 
-    /// Sends a message, and returns a result for each part. They have about `answer_bytes` at most.
+    /// Sends a message, and returns a result for each part. About `answer_bytes` are expected.
     fn send(
         node: &Node,
         leader: &NodeRef,
@@ -119,7 +119,7 @@ impl Forward for NumberedTxn {
 /// A queued part, with the channel to its caller.
 struct Forwarded<T: Forward> {
     part: T,
-    /// The most bytes that its answer may have.
+    /// The expected bytes of its answer.
     answer_bytes: usize,
     /// Whether a message has taken the part, or its caller has abandoned it first.
     dispatch: DispatchState,
@@ -148,7 +148,7 @@ impl<T: Forward> Forwarder<T> {
         Self { sender, node }
     }
 
-    /// Sends something to the leader, and returns the answer, which has at most `answer_bytes`.
+    /// Sends something to the leader, and returns the answer, which has about `answer_bytes`.
     pub(crate) async fn send(
         &self,
         part: T,

@@ -47,8 +47,9 @@ use crate::{
     retries::may_retry,
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
-        Answer, Applied, Command, Compare, Cost, FEATURE_LEVEL, Found, MAX_BATCH_BYTES,
-        MAX_TXN_OPERATIONS, Machine, Operation, Outcome, Query, ValueLimit, WriteNumber,
+        Answer, Applied, Command, Compare, Cost, FEATURE_LEVEL, Found, LONG_STEPS, MAX_BATCH_BYTES,
+        MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS, Machine, Operation, Outcome, Query,
+        STOPPING_LEVEL, ValueLimit, WriteNumber,
         codec::{decode_command, encode_command},
         min_serving_level,
     },
@@ -100,7 +101,7 @@ pub struct ReplicatedCache {
 struct Encoded {
     bytes: Bytes,
     cost: Cost,
-    /// The most bytes that its answer may have.
+    /// The bytes that its answer would have now.
     answer_bytes: usize,
     /// Whether the leader may hold keys for it, so that it must not queue behind held writes.
     is_optimistic: bool,
@@ -457,7 +458,7 @@ impl ReplicatedCache {
     /// Refuses some commands that the state would reject, before they enter the log. Small commands
     /// need no lock for this.
     fn check(&self, command: &Command, cost: &Cost) -> Result<()> {
-        let needed = command.level();
+        let needed = command.level().max(if must_stop(command, cost) { STOPPING_LEVEL } else { 1 });
         if !self.has_level(needed) {
             let level = self.level.load(Ordering::Relaxed);
             return Err(Error::Unimplemented(format!(
@@ -469,7 +470,7 @@ impl ReplicatedCache {
         // A single search cannot be split, so the limit applies only to two or more.
         if let (compared, Operation::Txn(txn)) = (cost.compared, &command.operation)
             && compared > MAX_COMPARED
-            && txn.then.iter().chain(&txn.otherwise).filter(|one| one.is_search()).nth(1).is_some()
+            && txn.operations().filter(|one| one.is_search()).nth(1).is_some()
         {
             return Err(Error::Invalid(format!(
                 "the transaction would compare {compared} elements of lists and the limit is \
@@ -514,6 +515,23 @@ pub(crate) fn why_below_level(node: &Node) -> Option<String> {
              they are the majority"
         )
     })
+}
+
+/// Whether a command is a batch that would return or compare too much, if it could not
+/// [stop](STOPPING_LEVEL).
+fn must_stop(command: &Command, cost: &Cost) -> bool {
+    let Operation::Batch(all) = &command.operation else { return false };
+    let may_fill = |one: &Operation| match one {
+        Operation::Txn(txn) => {
+            one.answer_limit() >= MAX_TXN_ANSWER_BYTES || txn.operations().any(|it| it.is_search())
+        }
+        _ => false,
+    };
+    let compares_much = cost.compared > 0 && cost.steps > LONG_STEPS;
+    command.session.is_none()
+        && (command.operation.answer_limit() > MAX_BATCH_BYTES
+            || all.iter().any(may_fill)
+            || compares_much && all.len() > 1)
 }
 
 /// Whether operators need a query to inspect or back up a cluster that does not serve.
@@ -586,13 +604,7 @@ impl Cache for ReplicatedCache {
             false => None,
         };
         command = stage(self, command, ctx).await?;
-        // Estimate the bytes of the answer. A transaction may read many keys, most of them small,
-        // so their present sizes count instead of the limit.
-        let expected = match (ctx.in_order, &command.operation) {
-            (Some(bytes), _) => bytes as usize,
-            (None, Operation::Txn(_)) => cost.returned_values + cost.returned_elements,
-            (None, _) => usize::MAX,
-        };
+        let expected = cost.returned_values + cost.returned_elements;
         let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
         let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_retryable());
         // Only a write from another shard has a number already. It must stay within that term.
@@ -604,7 +616,7 @@ impl Cache for ReplicatedCache {
                 return Err(term_is_over());
             }
             let encoded = {
-                let (bytes, is_in_order) = (encode_command(&command), ctx.in_order.is_some());
+                let (bytes, is_in_order) = (encode_command(&command), ctx.in_order);
                 Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order }
             };
             // Frees the key and value, which would otherwise be in memory twice during the write.

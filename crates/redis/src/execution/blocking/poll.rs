@@ -26,7 +26,7 @@ use crate::{
         queries::{GetValues, Values},
     },
     session::{caller::ReadModifyWrite, client::Client},
-    state::{EntryId, Summary, Take, ValueType, Versioned},
+    state::{EntryId, Take, ValueType, Versioned},
     values::{group_reads::GroupRead, stream_entries::last},
 };
 
@@ -62,16 +62,11 @@ struct NextPop {
     /// The conditions on the keys that the pop skips.
     guards: Guards,
     /// See [`Ctx::in_order`].
-    in_order: Option<u32>,
+    in_order: bool,
     /// Whether the key has enough for the next client too.
     wakes_next: bool,
     /// Whether this is an early pop: it follows an uncommitted push into the log, without a read.
     is_early: bool,
-}
-
-/// The most bytes that a pop can take from a key with this head.
-fn bytes_of(head: &Versioned) -> u32 {
-    Summary::decode(&head.value).and_then(|all| all.counted.try_into().ok()).unwrap_or(u32::MAX)
 }
 
 /// The values in an answer, and their elements if they have some.
@@ -226,9 +221,8 @@ impl Client {
             let has_more = count_of(found) > older.saturating_add(wait.wants());
             let is_local = || self.node.frontend.has_partition_of(&self.keyspace, key);
             // Clients that have waited pop at the same time, and their writes must stay in order.
-            let is_in_order = !is_new && (has_more || older > 0) && is_local();
-            let in_order = is_in_order.then(|| bytes_of(found));
-            let wakes_next = has_more && (is_in_order || self.node.leads() && is_local());
+            let in_order = !is_new && (has_more || older > 0) && is_local();
+            let wakes_next = has_more && (in_order || self.node.leads() && is_local());
             let next = NextPop { guards, in_order, wakes_next, is_early: false };
             match self.pop(wait, take, key, ticket, next).await? {
                 Pop::Nothing => {}

@@ -5,7 +5,11 @@
 //! half (`network` for Raft's own messages, `peers::client` for the rest).
 
 use std::iter::repeat;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -48,6 +52,8 @@ use crate::{
 
 /// The most commands in one forwarded message.
 pub const MAX_FORWARDED: usize = 1024;
+/// The most bytes of values in the response to such a message, which must fit into a peer message.
+pub const MAX_FORWARDED_ANSWER_BYTES: usize = MAX_MESSAGE_BYTES / 2;
 /// A copy of this many results of a transaction takes a few MiB.
 const MANY_RESULTS: usize = 3 * state::MAX_TXN_OPERATIONS;
 /// The longest that a call may wait, whatever its sender asks for.
@@ -462,7 +468,7 @@ async fn propose_all(
     request: pb::ForwardRequest,
     deadline: WriteDeadline,
 ) -> Vec<pb::ForwardResult> {
-    let node = &node;
+    let (node, answered) = (&node, &AtomicUsize::new(0));
     let traced = request.traceparents.into_iter().map(Parents::of_traceparent);
     let commands = request.commands.into_iter().zip(traced.chain(repeat(Parents::default())));
     let proposals = commands.map(|(command, parents)| async move {
@@ -483,7 +489,9 @@ async fn propose_all(
         drop((decoded, turn));
         let applied = parents.scope(node.propose(command, &cost, deadline)).await?;
         // The sender applies the command too, so it need not get a copy of a large outcome.
-        let is_large = applied.outcome.value_bytes() > most_bytes
+        let bytes = applied.outcome.value_bytes();
+        let is_large = bytes > most_bytes
+            || bytes > 0 && answered.fetch_add(bytes, Relaxed) + bytes > MAX_FORWARDED_ANSWER_BYTES
             || is_numbered && has_no_room_for_results(&applied.outcome, &cost);
         match is_large {
             true => Err(Error::OutcomeUnknown(OUTCOME_IN_LOG.into())),
