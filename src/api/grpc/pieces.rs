@@ -38,7 +38,8 @@ fn put_prefix(data: &mut BytesMut, length: usize) {
 }
 
 fn put_fields(data: &mut BytesMut, message: &impl Message) {
-    message.encode(data).expect("the buffer grows");
+    // `encode` would compute the length once more.
+    message.encode_raw(data);
 }
 
 /// The frames of a message.
@@ -51,16 +52,19 @@ pub(super) struct MessageFrames {
 }
 
 impl MessageFrames {
-    /// A message that follows the data in `before`.
+    /// A message that follows the data in `before`. `length` is its encoded length.
     pub(super) fn new(
         before: BytesMut,
         mut message: impl Message + 'static,
+        length: usize,
         permits: Vec<ResponsePermit>,
         client_wait: ClientWait,
     ) -> Box<Self> {
-        let (mut out, length) = (Encoder { done: Vec::new(), tail: before }, message.encoded_len());
+        let mut out = Encoder { done: Vec::new(), tail: before };
+        out.tail.reserve(PREFIX_BYTES + length.min(FRAME_BYTES));
         put_prefix(&mut out.tail, length);
-        if !out.share_any(&mut message) {
+        // The pieces of a shorter message would be joined to one frame.
+        if length <= FRAME_BYTES || !out.share_any(&mut message) {
             out.tail.reserve(length);
             put_fields(&mut out.tail, &message);
         }
@@ -226,7 +230,13 @@ mod tests {
         copies: usize,
     ) {
         let (before, client_wait) = (BytesMut::from("before"), Connection::alone().wait());
-        let mut pieces = MessageFrames::new(before, message.clone(), Vec::new(), client_wait);
+        let mut pieces = MessageFrames::new(
+            before,
+            message.clone(),
+            message.encoded_len(),
+            Vec::new(),
+            client_wait,
+        );
         let frames = std::iter::from_fn(|| (!pieces.is_empty()).then(|| pieces.next_frame()));
         let frames: Vec<Bytes> = frames.collect();
         let shared = frames.iter().filter(|frame| frame.as_ptr() == value.as_ptr()).count();

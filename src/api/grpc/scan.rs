@@ -36,7 +36,7 @@ use crate::{
         run_anywhere,
         streams::{LocalScan, MergedScan, needs_elements},
     },
-    state::PartitionSet,
+    state::{PartitionSet, ValueType},
     time::UnixMillis,
 };
 
@@ -155,6 +155,10 @@ impl Chunks {
     fn entry(&self, entry: ScanEntry) -> Result<pb::Entry> {
         let ScanEntry { key, value, value_type, version, deadline, elements, continues } = entry;
         let ttl_ms = convert::ttl_ms(deadline, self.ttl_clock);
+        if value_type == ValueType::String {
+            let (hash, elements) = (None, None);
+            return Ok(pb::Entry { key, value, version, ttl_ms, hash, elements, continues });
+        }
         let entry = pb::Entry { key, version, ttl_ms, ..Default::default() };
         if self.elements && value_type.has_elements() {
             let elements = Some(convert::elements(value_type, elements, self.ttl_clock));
@@ -190,8 +194,11 @@ impl LocalScan for Chunks {
 
     fn next_chunk(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
         let chunk = self.scan.next_chunk()?;
-        let entries = chunk.entries.into_iter().map(|entry| self.entry(entry));
-        Ok((entries.collect::<Result<_>>()?, chunk.end))
+        let mut entries = Vec::with_capacity(chunk.entries.len());
+        for entry in chunk.entries {
+            entries.push(self.entry(entry)?);
+        }
+        Ok((entries, chunk.end))
     }
 }
 

@@ -65,7 +65,13 @@ impl<A: Message + 'static, S: Stream<Item = Result<A, Status>>> Encoded<S> {
             match next.map(|message| (message.encoded_len(), message)) {
                 Ok((length, message)) if ResponsePermit::is_needed(length) => {
                     let (permits, client_wait) = (caller.permits.take(), caller.connection.wait());
-                    *pieces = Some(MessageFrames::new(data.split(), message, permits, client_wait));
+                    *pieces = Some(MessageFrames::new(
+                        data.split(),
+                        message,
+                        length,
+                        permits,
+                        client_wait,
+                    ));
                 }
                 Ok((length, message)) => pieces::append(&mut data, &message, length),
                 Err(status) => *phase = Phase::Trailers(status),

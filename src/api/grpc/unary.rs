@@ -66,6 +66,7 @@ where
                 Reply::MessageFrames(MessageFrames::new(
                     BytesMut::new(),
                     answer,
+                    length,
                     vec![permit],
                     client_wait,
                 ))

@@ -22,7 +22,7 @@ use crate::{
     },
     state::{
         MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, ONE_ELEMENT_BYTES, Operation,
-        SessionId, TxnOperation,
+        TxnOperation,
     },
     time::UnixMillis,
 };
@@ -50,18 +50,27 @@ impl TryFrom<pb::BatchRequest> for Batch {
         }
         let consistency = consistency(request.read)?;
         let session = session(request.session)?;
-        let mut operations = Vec::with_capacity(count);
+        // A session keeps one outcome, so its operations become one write.
+        let mut requests = Vec::with_capacity(if session.is_some() { 1 } else { count });
+        let mut writes = Vec::with_capacity(if session.is_some() { count } else { 0 });
+        let mut first_keyspace = None;
         let (mut bytes, mut returning, mut has_large_value) = (0, 0, false);
         for (i, operation) in request.operations.into_iter().enumerate() {
-            let operation = batch_operation(operation, "batch").map_err(|error| {
-                prefixed(error, &format!("operation {i} of the batch (counted from 0): "))
-            })?;
-            bytes += operation.1.payload_bytes();
-            has_large_value |= operation.1.longest().is_large();
-            if let TxnOperation::Write(write) = &operation.1 {
+            let place = |end| format!("operation {i} of the batch (counted from 0){end}");
+            let (keyspace, operation) = batch_operation(operation, "batch")
+                .map_err(|error| prefixed(error, &place(": ")))?;
+            bytes += operation.payload_bytes();
+            has_large_value |= operation.longest().is_large();
+            if let TxnOperation::Write(write) = &operation {
                 returning += usize::from(write.returns_value());
             }
-            operations.push(operation);
+            if session.is_none() {
+                requests.push(Request::new(keyspace, operation, ValuePart::Whole, consistency));
+            } else {
+                let first = first_keyspace.get_or_insert_with(|| keyspace.clone());
+                let write = session_write(operation, keyspace == *first);
+                writes.push(write.map_err(|error| prefixed(error, &place(" ")))?);
+            }
         }
         // A batch with a large value is limited only by the size of a request.
         if bytes > MAX_BATCH_BYTES && !has_large_value {
@@ -76,58 +85,38 @@ impl TryFrom<pb::BatchRequest> for Batch {
                  most {MAX_BATCH_PREVIOUS} may; split it"
             )));
         }
-        let requests = match session {
-            Some(session) => vec![Request::Write(session_write(operations, session, returning)?)],
-            None => operations
-                .into_iter()
-                .map(|(keyspace, operation)| {
-                    Request::new(keyspace, operation, ValuePart::Whole, consistency)
-                })
-                .collect(),
-        };
+        if let Some(keyspace) = first_keyspace {
+            if returning > 1 {
+                return Err(Error::Invalid(format!(
+                    "{returning} operations of the batch ask for a value, and in a session at most \
+                     1 may, because the session keeps the outcome; split it"
+                )));
+            }
+            let operation = Operation::Batch(writes);
+            requests.push(Request::Write(Write { keyspace, session, operation }));
+        }
         Ok(Self { requests, operations: count, bytes })
     }
 }
 
-/// Turns the batch of a session into one write, whose outcome the session keeps. `returning` is the
-/// number of its writes that return a value.
-fn session_write(
-    operations: Vec<(KeyspaceName, TxnOperation)>,
-    session: SessionId,
-    returning: usize,
-) -> Result<Write> {
-    let mut keyspace = None;
-    let mut writes = Vec::with_capacity(operations.len());
-    for (i, (name, operation)) in operations.into_iter().enumerate() {
-        let TxnOperation::Write(mut operation) = operation else {
-            return Err(Error::Invalid(format!(
-                "operation {i} of the batch (counted from 0) is a get, but in a session a batch \
-                 may only write; send reads in another batch"
-            )));
-        };
-        if *keyspace.get_or_insert_with(|| name.clone()) != name {
-            return Err(Error::Invalid(format!(
-                "operation {i} of the batch (counted from 0) is in another keyspace than the \
-                 first, but in a session a batch writes to one keyspace; split it"
-            )));
-        }
-        if let Operation::Take { take, .. } = &mut operation {
-            // The session keeps the elements, so the limit is lower.
-            take.most_bytes = ONE_ELEMENT_BYTES as u64;
-        }
-        writes.push(operation);
+/// Checks an operation of a batch in a session.
+fn session_write(operation: TxnOperation, has_first_keyspace: bool) -> Result<Operation> {
+    let TxnOperation::Write(mut operation) = operation else {
+        let why = "is a get, but in a session a batch may only write; send reads in another batch";
+        return Err(Error::Invalid(why.into()));
+    };
+    if !has_first_keyspace {
+        return Err(Error::Invalid(
+            "is in another keyspace than the first, but in a session a batch writes to one \
+             keyspace; split it"
+                .into(),
+        ));
     }
-    if returning > 1 {
-        return Err(Error::Invalid(format!(
-            "{returning} operations of the batch ask for a value, and in a session at most 1 may, \
-             because the session keeps the outcome; split it"
-        )));
+    if let Operation::Take { take, .. } = &mut operation {
+        // The session keeps the elements, so the limit is lower.
+        take.most_bytes = ONE_ELEMENT_BYTES as u64;
     }
-    Ok(Write {
-        keyspace: keyspace.unwrap_or_default(),
-        session: Some(session),
-        operation: Operation::Batch(writes),
-    })
+    Ok(operation)
 }
 
 /// Reads one operation of a batch or a transaction, which is its `parent`. The parent has the read
@@ -200,6 +189,9 @@ pub(in crate::api::grpc) fn batch_results(
     // Protobuf adds a tag and a length to each result: up to 5 bytes.
     let size = |result: &pb::BatchResult| 5 + result.encoded_len();
     let mut results: Vec<_> = results.into_iter().map(batch_result).collect();
+    if !are_reads.contains(&true) {
+        return results;
+    }
     let mut bytes: usize = results.iter().map(size).sum();
     for (result, _) in results.iter_mut().zip(are_reads).rev().filter(|(_, is_read)| **is_read) {
         if bytes <= MOST_BYTES {

@@ -1,7 +1,5 @@
 //! The writes of one key, and DeletePrefix.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::{Convert, elements::pack_elements, session, ttl, ttl_ms};
@@ -45,8 +43,9 @@ fn condition(condition: Option<pb::Condition>) -> Result<Condition> {
 }
 
 fn pack(hash: &pb::Hash) -> Result<Bytes> {
-    let names: BTreeSet<_> = hash.fields.iter().map(|field| &field.name).collect();
-    if names.is_empty() || names.len() < hash.fields.len() {
+    let mut names: Vec<_> = hash.fields.iter().map(|field| &field.name[..]).collect();
+    names.sort_unstable();
+    if names.is_empty() || names.array_windows().any(|[name, next]| name == next) {
         return Err(Error::Invalid(
             "a hash needs one or more fields with different names; to remove the last field, \
              delete the key"

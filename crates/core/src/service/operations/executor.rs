@@ -705,7 +705,15 @@ fn groups(requests: Vec<Request>, has_slow_network: bool) -> VecDeque<RequestBat
             Some(group) => group.add(request, requests.iter(), has_slow_network),
             None => Some(request),
         };
-        groups.extend(request.map(RequestBatch::new));
+        let Some(mut group) = request.map(RequestBatch::new) else { continue };
+        if let Operations::Reads { reads, .. } = &mut group.operations {
+            let joins = |next: &&Request| match next {
+                Request::Read(read) => read.keyspace == group.keyspace,
+                Request::Write(_) => false,
+            };
+            reads.reserve_exact(requests.iter().take_while(joins).count());
+        }
+        groups.push_back(group);
     }
     groups
 }

@@ -315,7 +315,6 @@ impl Cursor {
             self.scan.prefix.clone(),
             self.scan.start.clone(),
             self.scan.end.clone(),
-            // `chunk` changes it while it reads.
             self.after.clone(),
         );
         let mut range = Range { prefix: &prefix, ..Range::default() };
@@ -325,7 +324,7 @@ impl Cursor {
         if !end.is_empty() {
             range.end = Bound::Excluded(&end);
         }
-        if self.scan.reverse {
+        let chunk = if self.scan.reverse {
             if !after.is_empty() && (end.is_empty() || after < end) {
                 range.end = Bound::Excluded(&after);
             }
@@ -335,13 +334,17 @@ impl Cursor {
                 range.start = Bound::Excluded(&after);
             }
             self.chunk(view, view.range(range))
+        };
+        if let Some(last) = chunk.entries.iter().rfind(|entry| !entry.continues) {
+            self.after = last.key.clone();
         }
+        chunk
     }
 
     /// Takes entries until the chunk is full or the scan ends.
     fn chunk<'a>(&mut self, view: &View, found: impl Iterator<Item = ViewEntry<'a>>) -> Chunk {
-        let mut entries = Vec::new();
-        let mut bytes = 0;
+        let limit = self.left.unwrap_or(0).min(CHUNK_ENTRIES.get() as u64);
+        let (mut entries, mut bytes) = (Vec::with_capacity(limit as usize), 0);
         let most = if self.scan.partitions.is_some() {
             PIECE_CHUNK_BYTES.get()
         } else {
@@ -353,16 +356,21 @@ impl Cursor {
             }
             let elements = (!self.scan.keys_only).then(|| view.elements(&entry)).flatten();
             let elements = elements.as_deref();
-            let found = match elements {
-                // `whole` packs a large hash into one value, which would lose its fields' TTLs.
-                Some(all) if self.scan.elements && all.has_deadlines() => entry.versioned(),
-                elements => entry.versioned().whole(elements),
+            let (value, value_type) = match self.scan.keys_only {
+                // Without the value, a large hash is just a hash.
+                true => (Bytes::new(), entry.value_type().seen()),
+                false => {
+                    // `whole` packs a large hash into one value, which would lose its fields' TTLs.
+                    let packed =
+                        elements.filter(|all| !(self.scan.elements && all.has_deadlines()));
+                    let found = entry.versioned().whole(packed);
+                    (found.value, found.value_type)
+                }
             };
-            let has_elements = self.scan.elements && found.value_type.has_elements();
+            let has_elements = self.scan.elements && value_type.has_elements();
             let all = elements.filter(|_| has_elements);
-            let has_value = !self.scan.keys_only && all.is_none();
-            let value_len = if has_value { found.value.len() } else { 0 };
-            let size = entry.key().len() + value_len + ENTRY_BYTES;
+            let value = if all.is_none() { value } else { Bytes::new() };
+            let size = entry.key().len() + value.len() + ENTRY_BYTES;
             let is_full = bytes + size > most || entries.len() == CHUNK_ENTRIES.get();
             if is_full && !entries.is_empty() {
                 CHUNK_ENTRIES.note_if(|| entries.len() == CHUNK_ENTRIES.get());
@@ -377,15 +385,10 @@ impl Cursor {
             self.part += elements.len();
             let continues = all.is_some_and(|all| self.part < all.len());
             bytes += elements.iter().map(|(one, _)| one.len() + ENTRY_BYTES).sum::<usize>();
-            let key = Bytes::copy_from_slice(entry.key());
             entries.push(ScanEntry {
-                key: key.clone(),
-                value: if has_value { found.value } else { Bytes::new() },
-                // Without the value, a large hash is just a hash.
-                value_type: match self.scan.keys_only {
-                    true => found.value_type.seen(),
-                    false => found.value_type,
-                },
+                key: Bytes::copy_from_slice(entry.key()),
+                value,
+                value_type,
                 version: entry.version(),
                 deadline: entry.deadline(),
                 elements,
@@ -394,7 +397,7 @@ impl Cursor {
             if continues {
                 return Chunk { entries, end: ChunkEnd::Full };
             }
-            (self.after, self.part) = (key, 0);
+            self.part = 0;
             self.left = self.left.map(|left| left - 1);
         }
         Chunk { entries, end: ChunkEnd::Exhausted }
