@@ -215,7 +215,7 @@ impl Client {
         kind: Kind,
         request: Q,
     ) -> Result<Q::Answer, ClientError> {
-        let answer = self.exchange_with_endpoint(endpoint, kind, unary(request)).await?;
+        let answer = self.exchange_with_endpoint(endpoint, kind, unary(&request)).await?;
         read_answer(kind, answer)
     }
 

@@ -68,17 +68,18 @@ impl Keyed for pb::MoveRequest {
     }
 }
 
-fn written_keys(operation: &pb::BatchOperation) -> Vec<Bytes> {
-    match &operation.operation {
-        None | Some(Operation::Get(_) | Operation::Look(_)) => Vec::new(),
-        Some(Operation::Set(request)) => request.keys(),
-        Some(Operation::Delete(request)) => request.keys(),
-        Some(Operation::Increment(request)) => request.keys(),
-        Some(Operation::Touch(request)) => request.keys(),
-        Some(Operation::Edit(request)) => request.keys(),
-        Some(Operation::Take(request)) => request.keys(),
-        Some(Operation::Move(request)) => request.keys(),
-    }
+fn written_keys(operation: &pb::BatchOperation) -> impl Iterator<Item = Bytes> {
+    let (key, other) = match &operation.operation {
+        None | Some(Operation::Get(_) | Operation::Look(_)) => (None, None),
+        Some(Operation::Set(request)) => (request.key(), None),
+        Some(Operation::Delete(request)) => (request.key(), None),
+        Some(Operation::Increment(request)) => (request.key(), None),
+        Some(Operation::Touch(request)) => (request.key(), None),
+        Some(Operation::Edit(request)) => (request.key(), None),
+        Some(Operation::Take(request)) => (request.key(), Some(&request.to)),
+        Some(Operation::Move(request)) => (request.key(), Some(&request.to)),
+    };
+    key.into_iter().chain(other).cloned()
 }
 
 /// Any node splits a batch by shard.

@@ -212,7 +212,7 @@ impl Client {
         };
         // Another attempt does no harm.
         let deadline = Instant::now() + self.timeout.min(ttl);
-        self.call_by(deadline, Kind::Read, request.leader(), request).await.map(drop)
+        self.call_by(deadline, Kind::Read, request.leader(), &request).await.map(drop)
     }
 }
 

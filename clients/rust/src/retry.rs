@@ -112,7 +112,7 @@ impl Client {
         prefer: Prefer,
         request: Q,
     ) -> Result<Q::Answer, ClientError> {
-        self.call_by(Instant::now() + self.timeout, kind, prefer, request).await
+        self.call_by(Instant::now() + self.timeout, kind, prefer, &request).await
     }
 
     /// Like [`Self::call`], with a deadline.
@@ -121,7 +121,7 @@ impl Client {
         deadline: Instant,
         kind: Kind,
         prefer: Prefer,
-        request: Q,
+        request: &Q,
     ) -> Result<Q::Answer, ClientError> {
         let metadata = self.local.restored_metadata.load(Relaxed);
         let call = unary(request).with_restored_metadata(metadata);
@@ -378,8 +378,8 @@ impl Client {
 
 /// Encodes a request, with the client's limit for responses. Consumes the request to free its
 /// memory.
-pub(super) fn unary<Q: Unary>(request: Q) -> UnaryCall {
-    UnaryCall::new(&request, MAX_ANSWER_BYTES)
+pub(super) fn unary<Q: Unary>(request: &Q) -> UnaryCall {
+    UnaryCall::new(request, MAX_ANSWER_BYTES)
 }
 
 /// Decodes the answer to a call. Another attempt would not help: the nodes have another API.

@@ -193,7 +193,7 @@ impl Session {
         let request =
             pb::OpenSessionRequest { idle_ms: millis("the idle time of a session", self.idle)? };
         // If the answer is lost, the new session ages out.
-        let answer = self.client.call_by(deadline, Kind::Read, Prefer::Leader, request).await?;
+        let answer = self.client.call_by(deadline, Kind::Read, Prefer::Leader, &request).await?;
         let numbers = Numbers { next: 1, unacknowledged: BTreeSet::new() };
         let opened = Arc::new(Opened {
             id: answer.session,
@@ -237,7 +237,7 @@ async fn close(client: &Client, session: u64) -> Result<(), ClientError> {
 }
 
 /// A write request that can carry a session.
-pub(super) trait Write: Keyed + Clone {
+pub(super) trait Write: Keyed {
     /// Adds the session.
     fn put(&mut self, session: pb::Session);
 }
@@ -315,13 +315,13 @@ impl Client {
         let key = keys.first().cloned().unwrap_or_default();
         let _own_write = self.own_write(Written::Keys(keys));
         let Some(sessions) = &self.session else {
-            return self.call_by(deadline, Kind::Write, prefer, request).await;
+            return self.call_by(deadline, Kind::Write, prefer, &request).await;
         };
         let session = sessions.of(self, &key, deadline).await;
         loop {
             let number = session.next_number(deadline).await?;
             request.put(number.wire());
-            match self.call_by(deadline, Kind::Once, prefer, request.clone()).await {
+            match self.call_by(deadline, Kind::Once, prefer, &request).await {
                 Err(error) if error.is_session_expired() => session.forget(&number).await,
                 answer => return answer,
             }

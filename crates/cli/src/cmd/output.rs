@@ -7,6 +7,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::ValueEnum;
+use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Map, Value, json};
 use tracing::Level;
 
@@ -122,43 +123,33 @@ pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8
     };
 }
 
+/// As [`put_bytes`], for an object that is written without a copy.
+pub(crate) fn serialize_bytes<M: SerializeMap>(
+    object: &mut M,
+    name: &str,
+    bytes: &[u8],
+) -> Result<(), M::Error> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object.serialize_entry(name, text),
+        Err(_) => object.serialize_entry(&format_args!("{name}_base64"), &STANDARD.encode(bytes)),
+    }
+}
+
 /// Adds a value to an object, or the fields of a hash.
 pub(crate) fn put_value(object: &mut Map<String, Value>, value: &[u8], hash: Option<&Hash>) {
     let Some(hash) = hash else { return put_bytes(object, "value", value) };
-    object.insert("hash".into(), hash.iter().map(|(name, value)| field(name, value)).collect());
-}
-
-fn field(name: &[u8], value: &[u8]) -> Value {
-    let mut field = Map::new();
-    put_bytes(&mut field, "name", name);
-    put_bytes(&mut field, "value", value);
-    field.into()
-}
-
-/// A hash field as JSON. Its `score` is its TTL in milliseconds, or 0 if it has none.
-fn expiring_field(one: &Element) -> Value {
-    let mut field = field(&one.name, &one.value);
-    if let (Value::Object(field), true) = (&mut field, one.score > 0.0) {
-        field.insert("ttl_ms".into(), (one.score as u64).into());
-    }
-    field
-}
-
-/// An entry of a stream.
-fn entry(entry: &[u8]) -> Value {
-    let fields: Value = fields_of_entry(entry).map(|one| field(one.name, one.value)).collect();
-    json!({ "id": EntryId::of(entry).to_string(), "fields": fields })
+    object.insert("hash".into(), json!(fields_json(hash)));
 }
 
 /// Adds a value of any type to an object.
 pub(crate) fn put_any(object: &mut Map<String, Value>, value: &AnyValue) {
-    let (kind, elements) = match value {
-        AnyValue::String(value) => return put_value(object, value, None),
-        AnyValue::Hash(hash) => return put_value(object, b"", Some(hash)),
-        AnyValue::Elements(kind, elements) => (kind, elements),
-    };
-    let elements = elements.iter().map(|element| element_json(*kind, element));
-    object.insert(collection_name(*kind).into(), elements.collect());
+    match value {
+        AnyValue::String(value) => put_value(object, value, None),
+        AnyValue::Hash(hash) => put_value(object, b"", Some(hash)),
+        AnyValue::Elements(kind, all) => {
+            object.insert(collection_name(*kind).into(), json!(elements_json(*kind, all)));
+        }
+    }
 }
 
 /// The name of a collection's elements in an object.
@@ -172,20 +163,62 @@ pub(crate) fn collection_name(kind: ElementsType) -> &'static str {
     }
 }
 
-/// An element of a collection as JSON.
-pub(crate) fn element_json(kind: ElementsType, element: &Element) -> Value {
-    let mut object = Map::new();
-    match kind {
-        ElementsType::Hash => return expiring_field(element),
-        ElementsType::Stream => return entry(&element.value),
-        // JSON has no infinity, and its readers may round.
-        ElementsType::SortedSet => {
-            object.insert("score".into(), element.score.to_string().into());
+/// The fields of a hash as JSON.
+pub(crate) fn fields_json(hash: &Hash) -> Vec<ElementJson<'_>> {
+    hash.iter().map(|(name, value)| ElementJson::Field { name, value, ttl_ms: 0.0 }).collect()
+}
+
+/// The elements of a collection as JSON.
+pub(crate) fn elements_json(kind: ElementsType, elements: &[Element]) -> Vec<ElementJson<'_>> {
+    let all = elements.iter().map(|Element { name, value, score }| match kind {
+        ElementsType::Hash => ElementJson::Field { name, value, ttl_ms: *score },
+        ElementsType::Stream => ElementJson::Entry(value),
+        ElementsType::SortedSet => ElementJson::Member { value, score: Some(*score) },
+        ElementsType::Set | ElementsType::List => ElementJson::Member { value, score: None },
+    });
+    all.collect()
+}
+
+/// An element of a collection as a JSON object.
+pub(crate) enum ElementJson<'a> {
+    /// A field of a hash. Its TTL is 0 if it has none.
+    Field { name: &'a [u8], value: &'a [u8], ttl_ms: f64 },
+    /// A member of a set or a sorted set, or an element of a list.
+    Member { value: &'a [u8], score: Option<f64> },
+    /// An entry of a stream.
+    Entry(&'a [u8]),
+}
+
+impl Serialize for ElementJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_map(None)?;
+        match *self {
+            Self::Field { name, value, ttl_ms } => {
+                serialize_bytes(&mut object, "name", name)?;
+                if ttl_ms > 0.0 {
+                    object.serialize_entry("ttl_ms", &(ttl_ms as u64))?;
+                }
+                serialize_bytes(&mut object, "value", value)?;
+            }
+            Self::Member { value, score } => {
+                // JSON has no infinity, and its readers may round.
+                if let Some(score) = score {
+                    object.serialize_entry("score", &format_args!("{score}"))?;
+                }
+                serialize_bytes(&mut object, "value", value)?;
+            }
+            Self::Entry(entry) => {
+                let fields = fields_of_entry(entry).map(|one| Self::Field {
+                    name: one.name,
+                    value: one.value,
+                    ttl_ms: 0.0,
+                });
+                object.serialize_entry("fields", &fields.collect::<Vec<_>>())?;
+                object.serialize_entry("id", &format_args!("{}", EntryId::of(entry)))?;
+            }
         }
-        ElementsType::Set | ElementsType::List => {}
+        object.end()
     }
-    put_bytes(&mut object, "value", &element.value);
-    object.into()
 }
 
 /// Formats the parts of a value for people: the fields of a hash, or the elements.

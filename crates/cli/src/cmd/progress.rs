@@ -5,6 +5,7 @@
 //! information.
 
 use std::{
+    fmt::Display,
     io::{self, IsTerminal, Write},
     time::Duration,
 };
@@ -63,13 +64,13 @@ impl Progress {
 
     /// Shows the amount `done`, unless the last line is too recent. `details` is a few words, such
     /// as the number of keys.
-    pub(crate) fn set(&mut self, done: u64, details: impl AsRef<str>) {
+    pub(crate) fn set(&mut self, done: u64, details: impl Display) {
         let period = if self.is_terminal { TERMINAL_PERIOD } else { LOG_PERIOD };
         if self.printed.elapsed() < period {
             return;
         }
         self.printed = Instant::now();
-        let line = self.line(done, details.as_ref());
+        let line = self.line(done, &details.to_string());
         if self.is_terminal {
             show(&format!("{CLEAR}{WRAP_OFF}{line}{WRAP_ON}"));
         } else {

@@ -13,15 +13,12 @@
 //!   keyspace stops only its own keys.
 //! - [`Bulk::position`] never passes a key that is not written.
 
-use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::task::{JoinError, JoinSet};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     bulk_key::{BulkKey, Expiry, fitting, is_large, memory_bytes, size},
@@ -104,8 +101,8 @@ pub(crate) struct FullKeyspace {
 #[derive(Default)]
 struct Batch {
     keys: Vec<BulkKey>,
-    /// The index of each key in `keys`.
-    indexes: HashMap<Bytes, usize>,
+    /// The index of each key in `keys`, by the key's hash.
+    indexes: FxHashMap<u64, usize>,
     bytes: usize,
     /// The input position before the first key; `None` while the batch is empty.
     begin: Option<Position>,
@@ -113,7 +110,8 @@ struct Batch {
 
 /// A batch in flight.
 struct Flight {
-    keys: Vec<Bytes>,
+    /// The hashes of its keys. A collision only makes another key wait.
+    hashes: Vec<u64>,
     bytes: usize,
     begin: Position,
 }
@@ -146,8 +144,8 @@ pub(crate) struct Bulk {
     /// The batches in flight, by their numbers.
     flights: BTreeMap<u64, Flight>,
     sent_batches: u64,
-    /// The keys of `flights`.
-    keys_in_flight: HashSet<Bytes>,
+    /// The hashes of the keys of `flights`.
+    keys_in_flight: FxHashSet<u64>,
     /// See [`Bulk::mark`].
     mark: Position,
     /// The position before the first key that was refused or did not fit.
@@ -176,7 +174,7 @@ impl Bulk {
             tasks: JoinSet::new(),
             flights: BTreeMap::new(),
             sent_batches: 0,
-            keys_in_flight: HashSet::new(),
+            keys_in_flight: FxHashSet::default(),
             mark: Position::default(),
             gap: None,
             counts: BulkCounts::default(),
@@ -340,9 +338,10 @@ impl Bulk {
         self.room.forget();
     }
 
-    /// Whether a write to this key is under way.
+    /// Whether a write to this key may be under way.
     pub(crate) fn is_busy(&self, key: &[u8]) -> bool {
-        self.keys_in_flight.contains(key) || self.batch.indexes.contains_key(key)
+        let hash = xxh3_64(key);
+        self.keys_in_flight.contains(&hash) || self.batch.indexes.contains_key(&hash)
     }
 
     /// Whether the value with this version is one of those that were written.
@@ -353,17 +352,19 @@ impl Bulk {
     /// Adds a key to the batch.
     async fn add(&mut self, key: BulkKey) -> Result<(), ClientError> {
         let bytes = KEY_OVERHEAD_BYTES + key.key.len() + memory_bytes(&key.value);
-        if self.batch.bytes + bytes > BATCH_BYTES {
+        let (hash, Batch { keys, indexes, .. }) = (xxh3_64(&key.key), &self.batch);
+        let collides = indexes.get(&hash).is_some_and(|index| keys[*index].key != key.key);
+        if collides || self.batch.bytes + bytes > BATCH_BYTES {
             self.send().await?;
         }
         let batch = &mut self.batch;
         batch.begin.get_or_insert(self.mark);
         batch.bytes += bytes;
-        match batch.indexes.get(&key.key) {
+        match batch.indexes.get(&hash) {
             Some(index) if self.options.replace => batch.keys[*index] = key,
             Some(_) => self.counts.kept += 1,
             None => {
-                batch.indexes.insert(key.key.clone(), batch.keys.len());
+                batch.indexes.insert(hash, batch.keys.len());
                 batch.keys.push(key);
             }
         }
@@ -411,13 +412,14 @@ impl Bulk {
                 self.record(result, begin).await?;
             }
         }
-        let Batch { keys, bytes, .. } = mem::take(&mut self.batch);
-        let names: Vec<_> = keys.iter().map(|one| one.key.clone()).collect();
-        self.keys_in_flight.extend(names.iter().cloned());
+        let Batch { keys, mut indexes, bytes, .. } = mem::take(&mut self.batch);
+        let hashes: Vec<_> = indexes.drain().map(|(hash, _)| hash).collect();
+        self.keys_in_flight.extend(&hashes);
+        self.batch = Batch { keys: Vec::with_capacity(keys.len()), indexes, ..Batch::default() };
         let (number, sender, replace) =
             (self.sent_batches, self.sender.clone(), self.options.replace);
         self.sent_batches += 1;
-        self.flights.insert(number, Flight { keys: names, bytes, begin });
+        self.flights.insert(number, Flight { hashes, bytes, begin });
         self.tasks.spawn(async move { Ok((number, sender.store(keys, replace).await?)) });
         self.wait_until(|bulk| bulk.bytes_in_flight() <= IN_FLIGHT_BYTES).await
     }
@@ -426,7 +428,7 @@ impl Bulk {
     fn may_send(&self) -> bool {
         self.flights.len() < self.options.in_flight
             && self.bytes_in_flight() + self.batch.bytes <= IN_FLIGHT_BYTES
-            && !self.batch.keys.iter().any(|one| self.keys_in_flight.contains(&one.key))
+            && !self.batch.indexes.keys().any(|hash| self.keys_in_flight.contains(hash))
     }
 
     fn bytes_in_flight(&self) -> usize {
@@ -454,8 +456,8 @@ impl Bulk {
         for result in results {
             self.record(result, begin).await?;
         }
-        for key in self.flights.remove(&number).into_iter().flat_map(|flight| flight.keys) {
-            self.keys_in_flight.remove(&key);
+        for hash in self.flights.remove(&number).into_iter().flat_map(|flight| flight.hashes) {
+            self.keys_in_flight.remove(&hash);
         }
         Ok(())
     }
@@ -467,7 +469,10 @@ impl Bulk {
             KeyOutcome::Written(version) => {
                 self.counts.written += 1;
                 self.versions.insert(version);
-                self.last_keys.insert(self.keyspace.to_string(), key.to_vec());
+                match self.last_keys.get_mut(&*self.keyspace) {
+                    Some(last) => key[..].clone_into(last),
+                    None => drop(self.last_keys.insert(self.keyspace.to_string(), key.to_vec())),
+                }
             }
             KeyOutcome::Kept => {
                 self.counts.kept += 1;

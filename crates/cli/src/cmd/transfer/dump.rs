@@ -280,7 +280,8 @@ impl Dump<'_> {
                 long_line::write(&mut self.out, &part, is_first)
             } else {
                 let value = (!keys_only).then_some(&entry.value);
-                writeln!(self.out, "{}", line::format(&entry.key, value, entry.ttl))
+                let line = line::write(&mut self.out, &entry.key, value, entry.ttl);
+                line.map_err(io::Error::from).and_then(|()| self.out.write_all(b"\n"))
             };
             written.map_err(Failure::stdout)?;
             is_first = !part.continues;

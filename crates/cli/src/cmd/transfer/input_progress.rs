@@ -1,6 +1,6 @@
 //! How far `restore` and `load` have got in their input: on the screen, and in the checkpoint.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -39,7 +39,9 @@ impl InputProgress {
     pub(super) fn advance(&mut self, bulk: &mut Bulk, read: Position) {
         bulk.mark(read);
         self.report_refused(bulk);
-        self.display.set(read.offset, format!("{} written", count(bulk.counts().written, "key")));
+        let written =
+            fmt::from_fn(|f| write!(f, "{} written", count(bulk.counts().written, "key")));
+        self.display.set(read.offset, written);
         if self.saved.elapsed() >= CHECKPOINT_PERIOD {
             self.save(bulk.position(), bulk.last_keys());
         }

@@ -1,19 +1,19 @@
 //! A line of `load` and `dump`: a key, its value or hash, and its TTL as JSON, with base64 for data
 //! that is not UTF-8.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, de};
-use serde_json::{Map, Number, Value};
+use serde::{Deserialize, Deserializer, Serializer as _, de, ser::SerializeMap as _};
+use serde_json::Number;
 
 use super::bulk_key::longest;
 use crate::{
     client::{AnyValue, Element, ElementsType},
     cmd::{
         flags::ttl_ms,
-        output::{put_any, put_bytes},
+        output::{collection_name, elements_json, fields_json, serialize_bytes},
     },
     state::{
         EntryId, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, MAX_KEY_BYTES, StreamMetadata,
@@ -297,24 +297,48 @@ fn bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Byt
     }
 }
 
-/// Formats a line, without the newline.
-pub(crate) fn format(key: &[u8], value: Option<&AnyValue>, ttl: Option<Duration>) -> String {
-    let mut object = Map::new();
-    put_bytes(&mut object, "key", key);
-    if let Some(value) = value {
-        put_any(&mut object, value);
+/// Writes a line, without the newline. The names of its object are in alphabetical order.
+pub(crate) fn write(
+    out: impl io::Write,
+    key: &[u8],
+    value: Option<&AnyValue>,
+    ttl: Option<Duration>,
+) -> serde_json::Result<()> {
+    let mut serializer = serde_json::Serializer::new(out);
+    let mut object = serializer.serialize_map(None)?;
+    match value {
+        Some(AnyValue::Hash(hash)) => object.serialize_entry("hash", &fields_json(hash))?,
+        Some(AnyValue::Elements(kind @ ElementsType::Hash, all)) => {
+            object.serialize_entry("hash", &elements_json(*kind, all))?;
+        }
+        _ => {}
+    }
+    serialize_bytes(&mut object, "key", key)?;
+    if let Some(AnyValue::Elements(kind, all)) = value
+        && *kind != ElementsType::Hash
+    {
+        object.serialize_entry(collection_name(*kind), &elements_json(*kind, all))?;
     }
     if let Some(ttl) = ttl {
         // A key that is about to expire still exists.
-        object.insert("ttl_ms".into(), ttl_ms(ttl).max(1).into());
+        object.serialize_entry("ttl_ms", &ttl_ms(ttl).max(1))?;
     }
-    Value::from(object).to_string()
+    if let Some(AnyValue::String(value)) = value {
+        serialize_bytes(&mut object, "value", value)?;
+    }
+    object.end()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::state::Pending;
+
+    fn format(key: &[u8], value: Option<&AnyValue>, ttl: Option<Duration>) -> String {
+        let mut line = Vec::new();
+        write(&mut line, key, value, ttl).unwrap();
+        String::from_utf8(line).unwrap()
+    }
 
     #[test]
     fn written_lines_are_read_back() {

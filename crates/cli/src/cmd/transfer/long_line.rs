@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     client::AnyValue,
-    cmd::output::{collection_name, element_json},
+    cmd::output::{collection_name, elements_json},
 };
 
 /// `load` reads a line in pieces of this size, and a part of a collection is about as long.
@@ -24,13 +24,16 @@ pub(super) fn write(out: &mut impl Write, part: &KeyPart, is_first: bool) -> io:
     let KeyPart { entry, continues } = part;
     let AnyValue::Elements(kind, elements) = &entry.value else { return Ok(()) };
     if is_first {
-        let head = line::format(&entry.key, None, entry.ttl);
-        let name = collection_name(*kind);
-        write!(out, "{},\"{name}\":[", head.strip_suffix('}').unwrap_or(&head))?;
+        let mut head = Vec::new();
+        line::write(&mut head, &entry.key, None, entry.ttl)?;
+        out.write_all(head.strip_suffix(b"}").unwrap_or(&head))?;
+        write!(out, ",\"{}\":[", collection_name(*kind))?;
     }
-    for (index, element) in elements.iter().enumerate() {
-        let comma = if is_first && index == 0 { "" } else { "," };
-        write!(out, "{comma}{}", element_json(*kind, element))?;
+    for (index, element) in elements_json(*kind, elements).iter().enumerate() {
+        if !is_first || index > 0 {
+            out.write_all(b",")?;
+        }
+        serde_json::to_writer(&mut *out, element)?;
     }
     if *continues { Ok(()) } else { out.write_all(b"]}\n") }
 }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     client::{BatchOutcome, Client, ClientError, Condition, Operation, SetOptions, Ttl},
-    state::ValueSize,
+    state::{DEFAULT_KEYSPACE_NAME, ValueSize},
 };
 
 /// The pause before writes are sent again. The client itself has retried before.
@@ -57,6 +57,11 @@ pub(super) fn is_due_to_key(error: &ClientError) -> bool {
     error.code() == Code::InvalidArgument || error.is_no_room()
 }
 
+/// The shortest name of a keyspace, because each operation of a batch repeats it.
+pub(super) fn shortest(keyspace: &str) -> &str {
+    if keyspace == DEFAULT_KEYSPACE_NAME { "" } else { keyspace }
+}
+
 /// The clients for one keyspace.
 #[derive(Clone)]
 pub(super) struct Sender {
@@ -80,7 +85,8 @@ impl Sender {
 
     /// The same session in another keyspace.
     pub(super) fn keyspace(&self, name: &str) -> Self {
-        let (once, plain) = (self.once.keyspace(name), self.plain.keyspace(name));
+        let (once, plain) =
+            (self.once.keyspace(shortest(name)), self.plain.keyspace(shortest(name)));
         Self {
             once,
             plain,
@@ -98,7 +104,9 @@ impl Sender {
     ) -> Result<Vec<KeyResult>, ClientError> {
         let condition = if replace { Condition::None } else { Condition::IfAbsent };
         let now = Instant::now();
-        let (mut results, mut writes, mut sent) = (Vec::new(), Vec::new(), Vec::new());
+        let count = keys.len();
+        let (mut results, mut writes, mut sent) =
+            (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
         for BulkKey { key, value, expiry } in keys {
             let size = size(&value);
             let Some(ttl) = first_ttl(expiry, now, replace) else {

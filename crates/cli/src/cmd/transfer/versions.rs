@@ -14,6 +14,10 @@ impl Versions {
     }
 
     pub(crate) fn insert(&mut self, version: u64) {
+        if let Some(mut last) = self.0.last_entry().filter(|last| *last.get() == version) {
+            last.insert(version + 1);
+            return;
+        }
         if self.contains(version) {
             return;
         }

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     client::{AnyValue, Element, ElementsType},
     cmd::transfer::bulk_key::{longest, memory_bytes},
+    net::RedisReply,
     state::{LARGEST_VALUE_BYTES, MAX_KEY_BYTES, ValueLimit},
 };
 
@@ -174,18 +175,21 @@ impl Link {
         keys.iter().for_each(|key| self.send(&[b"TYPE", key]));
         let mut typed = Vec::with_capacity(keys.len());
         for key in keys {
-            let name = match self.reply().await? {
-                Reply::Text(name) => name,
-                Reply::Error(text) => return Err(self.refused("TYPE", &text)),
-                _ => return Err(self.unexpected("TYPE")),
+            let kind = |reply: RedisReply<'_>| match reply {
+                RedisReply::Text(name) if let Some(kind) = Kind::named(name) => Ok(kind),
+                other => Err(Reply::copied(other)),
             };
-            match Kind::named(&name) {
-                Some(kind) => typed.push((key, kind)),
-                None if name == "none" => reading.found.push((key, SourceValue::Missing)),
-                None => {
+            match self.reply_as(kind).await? {
+                Ok(kind) => typed.push((key, kind)),
+                Err(Reply::Text(name)) if name == "none" => {
+                    reading.found.push((key, SourceValue::Missing));
+                }
+                Err(Reply::Text(name)) => {
                     let name = String::from_utf8_lossy(&name).into_owned();
                     reading.found.push((key, SourceValue::Unfit(Unfit::Type(name))));
                 }
+                Err(Reply::Error(text)) => return Err(self.refused("TYPE", &text)),
+                Err(_) => return Err(self.unexpected("TYPE")),
             }
         }
         typed.iter().for_each(|(key, kind)| self.send(&[kind.length.as_bytes(), key]));
@@ -199,14 +203,21 @@ impl Link {
             }
         }
         // By default, MEMORY USAGE extrapolates from a few elements. Not every server has SAMPLES.
-        for (key, ..) in &counted {
-            self.send(&[b"MEMORY", b"USAGE", key, b"SAMPLES", b"0"]);
-            self.send(&[b"MEMORY", b"USAGE", key]);
+        for options in [&[&b"SAMPLES"[..], b"0"][..], &[]] {
+            for (key, ..) in &counted {
+                self.send(&[&[&b"MEMORY"[..], b"USAGE", key], options].concat());
+            }
+            for (key, kind, count) in mem::take(&mut counted) {
+                match self.number().await?.map(i64::unsigned_abs) {
+                    Ok(bytes) => {
+                        self.queue(key, kind, bytes + count * ELEMENT_REPLY_BYTES, reading)
+                    }
+                    Err(_) => counted.push((key, kind, count)),
+                }
+            }
         }
         for (key, kind, count) in counted {
-            let (exact, sampled) = (self.reply().await?.number(), self.reply().await?.number());
-            let bytes = exact.or(sampled).map_or(count * UNKNOWN_ELEMENT_BYTES, i64::unsigned_abs);
-            self.queue(key, kind, bytes + count * ELEMENT_REPLY_BYTES, reading);
+            self.queue(key, kind, count * (UNKNOWN_ELEMENT_BYTES + ELEMENT_REPLY_BYTES), reading);
         }
         Ok(())
     }
@@ -230,10 +241,10 @@ impl Link {
     }
 
     async fn length_reply(&mut self, kind: &Kind) -> Result<Option<u64>, Trouble> {
-        match self.reply().await? {
-            Reply::Error(text) if text.starts_with("WRONGTYPE") => Ok(None),
-            Reply::Error(text) => Err(self.refused(kind.length, &text)),
-            reply => Ok(Some(reply.number().unwrap_or(0).unsigned_abs())),
+        match self.number().await? {
+            Err(Reply::Error(text)) if text.starts_with("WRONGTYPE") => Ok(None),
+            Err(Reply::Error(text)) => Err(self.refused(kind.length, &text)),
+            length => Ok(Some(length.unwrap_or(0).unsigned_abs())),
         }
     }
 
@@ -243,11 +254,14 @@ impl Link {
         chunk: Vec<SizedKey>,
         reading: &mut Reading,
     ) -> Result<(), Trouble> {
-        let first = reading.found.len();
+        let (first, mut words) = (reading.found.len(), Vec::<&[u8]>::new());
+        reading.found.reserve(chunk.len());
         for SizedKey { key, kind, .. } in &chunk {
             let word = |word: &&'static str| if *word == KEY { key } else { word.as_bytes() };
+            words.clear();
+            words.extend(kind.read.iter().map(word));
             self.send(&[b"PTTL", key]);
-            self.send(&kind.read.iter().map(word).collect::<Vec<&[u8]>>());
+            self.send(&words);
             self.send(&[b"PTTL", key]);
         }
         for SizedKey { key, kind, .. } in chunk {
@@ -275,10 +289,10 @@ impl Link {
     }
 
     async fn ttl_reply(&mut self) -> Result<i64, Trouble> {
-        match self.reply().await? {
-            Reply::Error(text) => Err(self.refused("PTTL", &text)),
-            reply => reply.number().ok_or_else(|| self.unexpected("PTTL")),
-        }
+        self.number().await?.map_err(|reply| match reply {
+            Reply::Error(text) => self.refused("PTTL", &text),
+            _ => self.unexpected("PTTL"),
+        })
     }
 
     /// Reads the TTLs of hash fields, which Redis has since 7.4. A hash with such TTLs becomes
@@ -343,7 +357,7 @@ impl Link {
         };
         let mut times = Vec::with_capacity(count);
         for _ in 0..count {
-            times.push(self.reply().await?.number().unwrap_or_default());
+            times.push(self.number().await?.unwrap_or_default());
         }
         Ok(Some(times))
     }

@@ -133,7 +133,7 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    fn copied(reply: RedisReply<'_>) -> Self {
+    pub(super) fn copied(reply: RedisReply<'_>) -> Self {
         match reply {
             RedisReply::Text(text) => Self::Text(Bytes::copy_from_slice(text)),
             RedisReply::TooLong(length) => Self::TooLong(length),
@@ -146,8 +146,12 @@ impl Reply {
     /// The reply as a number. Anything else is none.
     pub(super) fn number(&self) -> Option<i64> {
         let Self::Text(text) = self else { return None };
-        str::from_utf8(text).ok()?.parse().ok()
+        number(text)
     }
+}
+
+fn number(text: &[u8]) -> Option<i64> {
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// An open, pipelined connection to one server of the source.
@@ -167,7 +171,28 @@ impl Link {
 
     /// Waits for the next reply, or for the next part of one.
     pub(super) async fn reply(&mut self) -> Result<Reply, Trouble> {
-        let reply = self.connection.reply(Reply::copied);
+        self.reply_as(Reply::copied).await
+    }
+
+    /// Waits for the next reply, which should be a number. The inner error is any other reply.
+    pub(super) async fn number(&mut self) -> Result<Result<i64, Reply>, Trouble> {
+        let number = |reply: RedisReply<'_>| match reply {
+            RedisReply::Text(text) => number(text).ok_or_else(|| Reply::copied(reply)),
+            _ => Err(Reply::copied(reply)),
+        };
+        self.reply_as(number).await
+    }
+
+    /// Waits for the next reply, and returns what `read` makes of it.
+    pub(super) async fn reply_as<R>(
+        &mut self,
+        read: impl Fn(RedisReply<'_>) -> R,
+    ) -> Result<R, Trouble> {
+        // Most replies of a pipeline have arrived, and need no timer.
+        if let Some(reply) = self.connection.arrived(&read).map_err(|error| self.broken(&error))? {
+            return Ok(reply);
+        }
+        let reply = self.connection.reply(read);
         let Ok(reply) = timeout(ANSWER_TIMEOUT, reply).await else {
             return Err(Trouble::Source(format!(
                 "the source {} has not responded for {ANSWER_TIMEOUT:?}: see its log",

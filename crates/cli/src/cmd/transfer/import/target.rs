@@ -22,6 +22,7 @@ use crate::{
             bulk::{Bulk, BulkCounts, BulkOptions, RefusedKey},
             bulk_key::BulkKey,
             scan_parts::{KeyPart, PartScan, Scanner},
+            sending::shortest,
         },
     },
     state::ValueSize,
@@ -58,7 +59,7 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(scanner: &Scanner, keyspace: &str, options: BulkOptions) -> Self {
         Self {
-            client: scanner.client.keyspace(keyspace),
+            client: scanner.client.keyspace(shortest(keyspace)),
             scanner: scanner.keyspace(keyspace),
             keyspace: keyspace.into(),
             patience: options.patience,
@@ -134,18 +135,26 @@ impl Target {
             left = later;
             let gets = || now.iter().map(|(key, _)| Operation::get(key.clone())).collect();
             let answer = self.with_retries(async || self.client.batch(gets()).await).await?;
-            let reads = now.iter().zip(answer.results).map(async |((key, found), result)| {
-                let read = async || self.scanner.get_at_most(key, found.bytes() + BYTES).await;
+            // The keys to read alone: a collection, or one that needs field TTLs, or one whose
+            // value had no room in the reply.
+            let mut alone = Vec::new();
+            for (one @ (key, _), result) in now.iter().zip(answer.results) {
                 match result {
                     Ok(BatchOutcome::Get(result)) if !with_field_ttls || !is_hash(&result) => {
-                        Ok(AnyEntry::of(key.clone(), result))
+                        found.push(AnyEntry::of(key.clone(), result));
                     }
-                    // Read the key alone: it is a collection, or needs field TTLs, or the values in
-                    // Larder are too large for one reply.
-                    _ => self.with_retries(read).await,
+                    _ => {
+                        alone.push((found.len(), one));
+                        found.push(None);
+                    }
                 }
+            }
+            let reads = alone.into_iter().map(async |(place, (key, value))| {
+                let read = async || self.scanner.get_at_most(key, value.bytes() + BYTES).await;
+                self.with_retries(read).await.map(|entry| (place, entry))
             });
-            found.extend(stream::iter(reads).buffered(IN_FLIGHT).try_collect::<Vec<_>>().await?);
+            let entries = stream::iter(reads).buffered(IN_FLIGHT).try_collect::<Vec<_>>().await?;
+            entries.into_iter().for_each(|(place, entry)| found[place] = entry);
         }
         Ok(found)
     }
