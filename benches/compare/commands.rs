@@ -1,178 +1,131 @@
-//! Commands of Redis clients that no other row has, and writes that wait for a majority's disks.
+//! Sends the commands of a template, and makes Valkey's writes wait for a majority's disks.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use larder::{
     bench::{ErrorKind, Operation, Target},
+    client::{Client, Options},
     net::{Connector, RedisConnection, RedisReply},
 };
 use tokio::{sync::Mutex, time::timeout};
 
-use super::waitaof::WAITAOF;
+use super::{
+    TIMEOUT, calls,
+    template::{Fillers, Template},
+    waitaof::WAITAOF,
+};
 
-/// Allows a client a number of requests per minute.
-const LIMITER: &[u8] = b"local n = redis.call('INCR', KEYS[1]) \
-    if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n";
-
-/// The same as a library.
+/// The library for `FCALL limit`, which allows a client a number of requests per minute.
 const LIBRARY: &[u8] = b"#!lua name=limits\nredis.register_function('limit', function(keys, args) \
     local n = redis.call('INCR', keys[1]) \
     if n == 1 then redis.call('PEXPIRE', keys[1], args[1]) end return n end)";
 
-/// The length of the values, if a command has any.
-const SHORT: usize = 20;
+/// The operations that [`repeat`] sends at once.
+const REPEATED_TOGETHER: u64 = 50;
 
-/// What a client does with a key.
+/// The templates for the Sets and the Gets of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Command {
-    Set,
-    /// Adds an entry to the stream of all clients.
-    Xadd,
-    /// Adds an entry to it, takes the next one as a worker of a group, and confirms that.
-    Job,
-    Append,
-    /// Sets ten keys.
-    Mset,
-    /// Counts a request of one of many users.
-    Eval,
-    /// A transaction of five commands.
-    Multi,
-    /// Sets one of many bits.
-    Setbit,
-    /// Counts an element in one of many counters.
-    Pfadd,
-    /// Adds a place.
-    Geoadd,
-    /// Counts a request as [`Self::Eval`], by a function.
-    Fcall,
-    /// Sets a field of a hash that expires.
-    Hsetex,
+pub(crate) struct Commands {
+    set: &'static str,
+    get: &'static str,
 }
 
-/// One sender on one connection.
+impl Commands {
+    pub(crate) const PLAIN: Self = Self { set: "SET <key> <value>", get: "GET <key>" };
+
+    /// The same commands for every operation.
+    pub(crate) fn of(template: &'static str) -> Self {
+        Self { set: template, get: template }
+    }
+}
+
+/// Where a client's commands go.
+pub(crate) enum Link {
+    /// With `waits`, each write waits until a replica has it on disk, too.
+    Redis {
+        connection: RedisConnection,
+        waits: bool,
+    },
+    Grpc(Client),
+}
+
+impl Link {
+    pub(crate) async fn redis(address: &str, waits: bool) -> Result<Self> {
+        Ok(Self::Redis { connection: connect(address).await?, waits })
+    }
+
+    pub(crate) fn grpc(address: &str) -> Result<Self> {
+        let options = Options { timeout: TIMEOUT, ..Options::default() };
+        Ok(Self::Grpc(Client::new(vec![address.parse()?], options)?))
+    }
+
+    /// Sends commands together, and waits for their replies.
+    async fn run(&mut self, commands: &[Vec<Bytes>], writes: bool) -> Result<(), ErrorKind> {
+        let (connection, waits) = match self {
+            Self::Redis { connection, waits } => (connection, *waits && writes),
+            Self::Grpc(client) => return calls::call(client, commands).await,
+        };
+        for command in commands {
+            connection.send(&command.iter().map(|word| &word[..]).collect::<Vec<_>>());
+        }
+        if waits {
+            connection.send(&WAITAOF);
+        }
+        let (mut missing, mut result) = (commands.len() + usize::from(waits), Ok(()));
+        while missing > 0 {
+            let parts = connection.reply(|reply| match reply {
+                RedisReply::Array(parts) => Ok(parts),
+                RedisReply::Text(_) | RedisReply::Missing => Ok(0),
+                RedisReply::Error(_) | RedisReply::TooLong(_) => Err(ErrorKind::BAD_ANSWER),
+            });
+            let parts = parts.await.map_err(|_| ErrorKind("unavailable"))?;
+            (missing, result) = (missing - 1 + parts.unwrap_or(0), result.and(parts.map(drop)));
+        }
+        result
+    }
+}
+
+pub(crate) async fn connect(address: &str) -> Result<RedisConnection> {
+    Ok(RedisConnection::new(timeout(TIMEOUT, Connector::system(address).open()).await??))
+}
+
+/// Runs a template with each number below `count`, and returns the connection.
+pub(crate) async fn repeat(address: &str, text: &str, count: u64) -> Result<Link> {
+    let (template, mut link) = (Template::parse(text)?, Link::redis(address, false).await?);
+    for first in (0..count).step_by(REPEATED_TOGETHER as usize) {
+        let numbers = first..count.min(first + REPEATED_TOGETHER);
+        let each =
+            numbers.flat_map(|number| template.fill(&Fillers { number, ..Fillers::default() }));
+        let done = timeout(TIMEOUT, link.run(&each.collect::<Vec<_>>(), false)).await?;
+        done.map_err(|kind| anyhow!("{text} at {address}: {kind}"))?;
+    }
+    Ok(link)
+}
+
+/// One client on its own connection.
 #[derive(Clone)]
 pub(crate) struct CommandTarget {
-    command: Command,
-    /// Whether each write waits until a replica has it on disk, too.
-    waits: bool,
-    timeout: Duration,
-    connection: Arc<Mutex<RedisConnection>>,
+    /// For a Set, and for a Get.
+    templates: Arc<[Template; 2]>,
+    client: usize,
+    link: Arc<Mutex<Link>>,
 }
 
 impl CommandTarget {
-    pub(crate) async fn open(
-        address: &str,
-        command: Command,
-        waits: bool,
-        limit: Duration,
-    ) -> Result<Self> {
-        let stream = timeout(limit, Connector::system(address).open()).await??;
-        let mut connection = RedisConnection::new(stream);
-        if command == Command::Job {
-            connection.send(&[b"XGROUP", b"CREATE", b"jobs", b"workers", b"0", b"MKSTREAM"]);
-            // Another client may have made it.
-            let made = connection.reply(|_| ());
-            made.await.context("the group of workers")?;
-        }
-        if command == Command::Fcall {
+    pub(crate) async fn new(mut link: Link, commands: Commands, client: usize) -> Result<Self> {
+        if let Link::Redis { connection, .. } = &mut link
+            && commands.set.starts_with("FCALL")
+        {
             connection.send(&[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY]);
             connection.reply(|_| ()).await.context("the library")?;
         }
-        let connection = Arc::new(Mutex::new(connection));
-        Ok(Self { command, waits, timeout: limit, connection })
-    }
-
-    /// Sends the commands for a key, and returns their number.
-    fn send(&self, connection: &mut RedisConnection, key: &[u8], value: &[u8]) -> usize {
-        let short = &value[..SHORT.min(value.len())];
-        match self.command {
-            Command::Set => connection.send(&[b"SET", key, value]),
-            // Without a limit, the stream of a long run would fill the memory.
-            Command::Xadd => {
-                let limit: [&[u8]; 5] = [b"XADD", b"events", b"MAXLEN", b"~", b"100000"];
-                connection.send(&[&limit[..], &[b"*", b"field", short]].concat());
-            }
-            Command::Job => {
-                let limit: [&[u8]; 5] = [b"XADD", b"jobs", b"MAXLEN", b"~", b"100000"];
-                connection.send(&[&limit[..], &[b"*", b"field", short]].concat());
-                let group: [&[u8]; 4] = [b"XREADGROUP", b"GROUP", b"workers", key];
-                connection
-                    .send(&[&group[..], &[b"COUNT", b"1", b"STREAMS", b"jobs", b">"]].concat());
-                return 2;
-            }
-            Command::Append => connection.send(&[b"APPEND", &with(b"text:", key), b"xyz"]),
-            Command::Mset => {
-                let keys: Vec<_> = (0..10_u8).map(|one| with(&[b'0' + one, b':'], key)).collect();
-                let pairs = keys.iter().flat_map(|key| [&key[..], short]);
-                connection.send(&[&b"MSET"[..]].into_iter().chain(pairs).collect::<Vec<_>>());
-            }
-            Command::Eval => {
-                connection.send(&[b"EVAL", LIMITER, b"1", &with(b"limit:", key), b"60000"]);
-            }
-            Command::Setbit => {
-                let (number, bits) = (new_number(), with(b"bits:", key));
-                let bit = if number / 1000 % 2 == 0 { b"1" } else { b"0" };
-                connection.send(&[b"SETBIT", &bits, (number % 1000).to_string().as_bytes(), bit]);
-            }
-            Command::Pfadd => {
-                let counter = with(b"seen:", key);
-                connection.send(&[b"PFADD", &counter, &new_number().to_le_bytes()]);
-            }
-            Command::Geoadd => {
-                let longitude = format!("13.{:03}", new_number() % 1000);
-                connection.send(&[b"GEOADD", b"places", longitude.as_bytes(), b"38.11", key]);
-            }
-            Command::Fcall => {
-                connection.send(&[b"FCALL", b"limit", b"1", &with(b"limit:", key), b"60000"]);
-            }
-            Command::Hsetex => {
-                let expiry: [&[u8]; 6] = [b"EX", b"60", b"FIELDS", b"1", b"field", short];
-                connection.send(&[&[&b"HSETEX"[..], &with(b"hash:", key)], &expiry[..]].concat());
-            }
-            Command::Multi => {
-                connection.send(&[b"MULTI"]);
-                connection.send(&[b"INCR", &with(b"count:", key)]);
-                connection.send(&[b"SET", &with(b"state:", key), short]);
-                connection.send(&[b"HSET", &with(b"hash:", key), b"field", short]);
-                connection.send(&[b"LPUSH", &with(b"list:", key), short]);
-                connection.send(&[b"EXPIRE", &with(b"state:", key), b"100"]);
-                connection.send(&[b"EXEC"]);
-                return 7;
-            }
-        }
-        1
-    }
-
-    async fn run(&self, operations: &[Operation]) -> Result<(), ErrorKind> {
-        let mut connection = self.connection.lock().await;
-        let mut sent = 0;
-        for operation in operations {
-            sent += match operation {
-                Operation::Set { key, value } => self.send(&mut connection, key, value),
-                Operation::Get { key } => {
-                    connection.send(&[b"GET", key]);
-                    1
-                }
-                Operation::Other(..) => return Err(ErrorKind::BAD_ANSWER),
-            };
-        }
-        let writes = operations.iter().any(|operation| matches!(operation, Operation::Set { .. }));
-        let jobs = finish(&mut connection, sent, self.waits && writes).await?;
-        if self.command == Command::Job {
-            for id in &jobs {
-                connection.send(&[b"XACK", b"jobs", b"workers", id]);
-            }
-            finish(&mut connection, jobs.len(), self.waits).await?;
-        }
-        Ok(())
+        let templates = Arc::new([Template::parse(commands.set)?, Template::parse(commands.get)?]);
+        Ok(Self { templates, client, link: Arc::new(Mutex::new(link)) })
     }
 }
 
@@ -180,52 +133,6 @@ impl CommandTarget {
 pub(crate) fn new_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Relaxed)
-}
-
-fn with(prefix: &[u8], key: &[u8]) -> Vec<u8> {
-    [prefix, key].concat()
-}
-
-/// As [`replies`]. With `waits`, the commands are followed by `WAITAOF`.
-async fn finish(
-    connection: &mut RedisConnection,
-    count: usize,
-    waits: bool,
-) -> Result<Vec<Bytes>, ErrorKind> {
-    if waits {
-        connection.send(&WAITAOF);
-    }
-    let entries = replies(connection, count).await;
-    replies(connection, usize::from(waits)).await?;
-    entries
-}
-
-/// Waits for replies with all their parts. Returns the IDs of the entries in arrays.
-async fn replies(connection: &mut RedisConnection, count: usize) -> Result<Vec<Bytes>, ErrorKind> {
-    /// The place of the ID of a single entry that `XREADGROUP` returns, after the stream's name.
-    const ID: usize = 1;
-    let (mut entries, mut all) = (Vec::new(), Ok(()));
-    for _ in 0..count {
-        let (mut missing, mut arrays, mut texts) = (1, 0, 0);
-        while missing > 0 {
-            let is_id = arrays > 0 && texts == ID;
-            let part = connection.reply(|reply| match reply {
-                RedisReply::Array(parts) => (parts, None, true),
-                RedisReply::Text(text) if is_id => (0, Some(Bytes::copy_from_slice(text)), true),
-                RedisReply::Text(_) | RedisReply::Missing => (0, None, true),
-                RedisReply::Error(_) | RedisReply::TooLong(_) => (0, None, false),
-            });
-            let (parts, id, is_right) = part.await.map_err(|_| ErrorKind("unavailable"))?;
-            if !is_right {
-                all = Err(ErrorKind::BAD_ANSWER);
-            }
-            missing = missing - 1 + parts;
-            arrays += usize::from(parts > 0);
-            texts += usize::from(parts == 0);
-            entries.extend(id);
-        }
-    }
-    all.map(|()| entries)
 }
 
 impl Target for CommandTarget {
@@ -239,6 +146,18 @@ impl Target for CommandTarget {
 
     /// Pipelined: sends all requests without waiting in between.
     async fn batch(&mut self, operations: Vec<Operation>) -> Result<(), ErrorKind> {
-        timeout(self.timeout, self.run(&operations)).await.unwrap_or(Err(ErrorKind::TIMEOUT))
+        let ([set, get], client) = (&*self.templates, self.client);
+        let writes = operations.iter().any(|operation| matches!(operation, Operation::Set { .. }));
+        let mut commands = Vec::with_capacity(operations.len());
+        for operation in operations {
+            let (template, key, value) = match operation {
+                Operation::Set { key, value } => (set, key, value),
+                Operation::Get { key } => (get, key, Bytes::new()),
+                Operation::Other(..) => return Err(ErrorKind::BAD_ANSWER),
+            };
+            commands.extend(template.fill(&Fillers { key, value, number: new_number(), client }));
+        }
+        let mut link = self.link.lock().await;
+        timeout(TIMEOUT, link.run(&commands, writes)).await.unwrap_or(Err(ErrorKind::TIMEOUT))
     }
 }

@@ -12,12 +12,13 @@
 //!
 //! The groups `uses-zones` and `zones` run afterwards, each with its own clusters, whose peer
 //! traffic is delayed. `zones` measures latency in round trips. `tail` measures a full cache at a
-//! fixed rate.
+//! fixed rate. `families` measures the rows of `families.txt`, in few and short slices.
 //!
 //! # Output
 //! Tables on standard output; `report.json` (the ratios), `bars.json` (the performance targets),
 //! `details.json` (every slice), `report.md` and `report.svg`. The group `zones` writes
-//! `zones.json`, `zones.md` and `zones.svg`, and the group `tail` writes `tail.md`.
+//! `zones.json`, `zones.md` and `zones.svg`, the group `tail` writes `tail.md`, and the group
+//! `families` writes `families.md`.
 //!
 //! # Validation
 //! `--before BINARY` compares with another Larder binary instead of the other systems. With the
@@ -27,10 +28,12 @@
 //! from `cargo bench` or `cargo test --all-targets`, it does nothing.
 
 mod bars;
+mod calls;
 mod commands;
 mod delay;
 mod echo;
 mod etcd;
+mod families;
 mod files;
 mod http;
 mod machine;
@@ -44,6 +47,7 @@ mod resources;
 mod rows;
 mod system;
 mod tail;
+mod template;
 mod uses;
 mod waitaof;
 mod zones;
@@ -74,11 +78,14 @@ const QUICK: Pace = Pace { rounds: 10, slice: Duration::from_millis(500), ..FULL
 /// The slices with `--docs`.
 const DOCS: Pace = Pace { lead_in: Duration::from_millis(100), ..QUICK };
 
+/// The slices of the group `families`, which has many rows.
+const FAMILIES: Pace = Pace { rounds: 3, ..DOCS };
+
 /// With `--docs`, a row has so many rounds before the next row's turn: one in each order.
 const ROUNDS_PER_TURN: usize = 2;
 
 /// The groups that have their own clusters and reports.
-const APART: [&str; 2] = ["tail", "zones"];
+const APART: [&str; 3] = ["families", "tail", "zones"];
 
 /// Time limit for a request to a node. etcd compacts its data for more than ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -95,6 +102,9 @@ struct Args {
     /// Measure only these groups of rows.
     #[arg(long, value_delimiter = ',', value_parser = GROUPS)]
     only: Vec<String>,
+    /// In the group `families`, measure only the rows and sections that contain this text.
+    #[arg(long, default_value = "")]
+    rows: String,
     /// The larder binary.
     #[arg(long)]
     larder: PathBuf,
@@ -145,7 +155,17 @@ impl Args {
         let chosen = self.only.is_empty() || self.only.iter().any(|only| only == group);
         chosen
             && !(self.before.is_some() && NOT_WITH_BEFORE.contains(&group))
-            && !(self.docs.is_some() && group == "resources")
+            && !(self.docs.is_some() && matches!(group, "families" | "resources"))
+    }
+
+    /// The usual slices, as far as no flag changes them.
+    fn pace(&self, usual: Pace) -> Result<Pace> {
+        let seconds = self.seconds.unwrap_or(usual.slice.as_secs_f64());
+        if !(0.1..=60.0).contains(&seconds) {
+            bail!("a slice takes 0.1 to 60 seconds, not {seconds}");
+        }
+        let rounds = self.rounds.map_or(usual.rounds, usize::from);
+        Ok(Pace { rounds, slice: Duration::from_secs_f64(seconds), ..usual })
     }
 
     fn rows(&self) -> Vec<Row> {
@@ -211,7 +231,7 @@ async fn compare(args: &Args) -> Result<()> {
         bail!("nothing to measure: --before leaves out {}", NOT_WITH_BEFORE.join(", "));
     }
     if let Some(root) = &args.docs {
-        if args.only.iter().any(|group| !APART.contains(&&**group)) {
+        if args.only.iter().any(|group| !matches!(&**group, "tail" | "zones")) {
             bail!("--docs requires a complete run, or --only tail or zones");
         }
         if args.wants("tail") && args.valkey.is_none() {
@@ -224,15 +244,7 @@ async fn compare(args: &Args) -> Result<()> {
         (false, Some(_)) => DOCS,
         (false, None) => FULL,
     };
-    let seconds = args.seconds.unwrap_or(usual.slice.as_secs_f64());
-    if !(0.1..=60.0).contains(&seconds) {
-        bail!("a slice takes 0.1 to 60 seconds, not {seconds}");
-    }
-    let pace = Pace {
-        rounds: args.rounds.map_or(usual.rounds, usize::from),
-        slice: Duration::from_secs_f64(seconds),
-        ..usual
-    };
+    let pace = args.pace(usual)?;
     let programs = Programs {
         larder: args.larder.clone(),
         larder_flags: Vec::new(),
@@ -242,6 +254,10 @@ async fn compare(args: &Args) -> Result<()> {
     };
     if GROUPS.iter().any(|group| !APART.contains(group) && args.wants(group)) {
         compare_rows(args, &programs, pace).await?;
+    }
+    if args.wants("families") && (args.valkey.is_some() || !args.only.is_empty()) {
+        let pace = args.pace(FAMILIES)?;
+        families::measure(&programs, &args.state, &args.out, pace, &args.rows).await?;
     }
     if args.wants("zones") {
         let round_trip = Duration::from_millis(args.round_trip);
@@ -354,14 +370,9 @@ client. In those that end with 32, each client sends 32 commands at once.
   do, beside others that connect to all nodes in turn
 - redis-get-read-leases: lease reads by clients that connect to all nodes in turn, with
   `--read-leases`
-- redis-xadd: an entry for one stream of all clients
-- redis-job: `XADD`, `XREADGROUP` by one group, and `XACK`
-- redis-append, redis-mset: `APPEND`, and `MSET` of ten keys
 - redis-eval: a rate limiter in Lua for {KEYS} users
 - redis-multi: `MULTI`, `INCR`, `SET`, `HSET`, `LPUSH`, `EXPIRE` and `EXEC`
-- redis-setbit, redis-pfadd, redis-geoadd: `SETBIT`, `PFADD` and `GEOADD` that change something
 - redis-fcall: the rate limiter as a function
-- redis-hsetex: `HSETEX`, a field that expires
 - use-*: sessions, rate limits, locks and job queues, which docs/benchmarks.md describes. The rows
   that end with \"zones\" have a round trip of {ZONE_ROUND_TRIP:?} between the nodes
 

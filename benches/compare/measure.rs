@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{
     TIMEOUT,
-    commands::{Command, CommandTarget},
+    commands::{CommandTarget, Commands, Link},
     etcd::{self, EtcdTarget},
     http, process, ratio,
     rows::{Protocol, Row, workload},
@@ -128,6 +128,14 @@ impl Connections {
         let (addresses, count) = (nodes.iter().map(|node| running.client(*node)), nodes.len());
         let consistency = match protocol {
             Protocol::Grpc(consistency) => consistency,
+            Protocol::Calls(commands) => {
+                let mut targets = Vec::with_capacity(count);
+                for (client, address) in addresses.enumerate() {
+                    targets
+                        .push(CommandTarget::new(Link::grpc(&address)?, commands, client).await?);
+                }
+                return Ok(Self::Commands(targets));
+            }
             Protocol::Redis | Protocol::Commands(_) | Protocol::Use(_) => {
                 ReadConsistency::Linearizable
             }
@@ -159,7 +167,7 @@ impl Connections {
     async fn open_redis(running: &Running, nodes: &[usize], protocol: Protocol) -> Result<Self> {
         let (addresses, count) = (nodes.iter().map(|node| running.redis(*node)), nodes.len());
         let waits = running.system == System::Valkey;
-        let command = match protocol {
+        let commands = match protocol {
             Protocol::Use(usage) => {
                 let mut targets = Vec::with_capacity(count);
                 for address in addresses {
@@ -167,13 +175,14 @@ impl Connections {
                 }
                 return Ok(Self::Uses(targets));
             }
-            Protocol::Commands(command) => Some(command),
-            Protocol::Grpc(_) | Protocol::Redis => waits.then_some(Command::Set),
+            Protocol::Commands(commands) | Protocol::Calls(commands) => Some(commands),
+            Protocol::Grpc(_) | Protocol::Redis => waits.then_some(Commands::PLAIN),
         };
-        if let Some(command) = command {
+        if let Some(commands) = commands {
             let mut targets = Vec::with_capacity(count);
-            for address in addresses {
-                targets.push(CommandTarget::open(&address, command, waits, TIMEOUT).await?);
+            for (client, address) in addresses.enumerate() {
+                let link = Link::redis(&address, waits).await?;
+                targets.push(CommandTarget::new(link, commands, client).await?);
             }
             return Ok(Self::Commands(targets));
         }

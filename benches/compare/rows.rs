@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use larder::bench::{Distribution, Mode, Options, Pacing, ReadConsistency, Workload, WorkloadKind};
 
-use super::{TIMEOUT, commands::Command, ratio::IN_ZONES, system::System, uses::Use};
+use super::{TIMEOUT, commands::Commands, ratio::IN_ZONES, system::System, uses::Use};
 
 /// Number of keys.
 pub(crate) const KEYS: u64 = 10_000;
@@ -36,20 +36,13 @@ const REDIS_TOGETHER: u32 = 32;
 /// The round trip between the nodes in the group `uses-zones`.
 pub(crate) const ZONE_ROUND_TRIP: Duration = Duration::from_millis(2);
 
-/// The rows of the group `commands`.
-const COMMANDS: [(&str, Command); 11] = [
-    ("redis-xadd", Command::Xadd),
-    ("redis-job", Command::Job),
-    ("redis-append", Command::Append),
-    ("redis-mset", Command::Mset),
-    ("redis-eval", Command::Eval),
-    ("redis-multi", Command::Multi),
-    ("redis-setbit", Command::Setbit),
-    ("redis-pfadd", Command::Pfadd),
-    ("redis-geoadd", Command::Geoadd),
-    ("redis-fcall", Command::Fcall),
-    ("redis-hsetex", Command::Hsetex),
-];
+/// Allows each of many users a number of requests per minute.
+const LIMITER: &str = "EVAL \"local n = redis.call('INCR', KEYS[1]) \
+    if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n\" 1 limit:<key> 60000";
+
+/// A transaction of five commands.
+const TRANSACTION: &str = "MULTI ; INCR count:<key> ; SET state:<key> <v20> ; \
+    HSET hash:<key> field <v20> ; LPUSH list:<key> <v20> ; EXPIRE state:<key> 100 ; EXEC";
 
 /// The rows of the groups `uses` and `uses-zones`.
 const USES: [(&str, Use); 7] = [
@@ -62,8 +55,8 @@ const USES: [(&str, Use); 7] = [
     ("use-stream", Use::StreamQueue),
 ];
 
-/// The groups for `--only`. `resources` (disk and memory), `tail` and `zones` have no rows: see the
-/// modules of these names.
+/// The groups for `--only`. `families`, `resources` (disk and memory), `tail` and `zones` have no
+/// rows here: see the modules of these names.
 pub(crate) const GROUPS: [&str; 16] = [
     "set",
     "get",
@@ -74,7 +67,7 @@ pub(crate) const GROUPS: [&str; 16] = [
     "redis",
     "read-leases",
     "direct",
-    "commands",
+    "families",
     "uses",
     "uses-zones",
     "tls",
@@ -93,7 +86,9 @@ pub(crate) enum Protocol {
     /// The nodes decide how fresh reads are.
     Redis,
     /// The same, with other commands than GET and SET.
-    Commands(Command),
+    Commands(Commands),
+    /// The gRPC calls that do the work of these commands.
+    Calls(Commands),
     /// The same, with the commands and scripts of a use.
     Use(Use),
 }
@@ -203,22 +198,6 @@ pub(crate) fn rows(
             }
         }
     }
-    if chosen("commands") {
-        for (name, command) in COMMANDS {
-            for (mode, end) in redis_modes() {
-                rows.push(Row {
-                    mode,
-                    protocol: Protocol::Commands(command),
-                    ..row(
-                        &format!("{name}{end}"),
-                        WorkloadKind::Set,
-                        REDIS_CLIENTS,
-                        &[System::Valkey, System::Redis],
-                    )
-                });
-            }
-        }
-    }
     // The uses come last, because sessions give the preloaded keys a TTL.
     for (group, end, peers) in [
         ("uses", "", &[System::Spread, System::Valkey, System::Memory][..]),
@@ -252,16 +231,17 @@ pub(crate) fn published(clients_per_connection: usize) -> Vec<Row> {
         at_all_nodes: true,
     };
     let (grpc, redis) = (Protocol::Grpc(ReadConsistency::Linearizable), Protocol::Redis);
-    let command = |name, command| row(name, Set, Protocol::Commands(command), &[Valkey, Redis]);
+    let command =
+        |name, text| row(name, Set, Protocol::Commands(Commands::of(text)), &[Valkey, Redis]);
     let pipelined = |row| Row { mode: Mode::Batch { operations: REDIS_TOGETHER }, ..row };
     let mut rows = vec![
         row("redis-mixed", Mixed, redis, &[Larder, Valkey, Memory]),
         row("redis-get", Get, redis, &[Larder, ReadLeases, Valkey, Memory]),
         row("redis-set", Set, redis, &[Larder, Valkey, Redis, Memory]),
         pipelined(row("redis-set-32", Set, redis, &[Valkey, Redis, Memory])),
-        pipelined(command("redis-eval-32", Command::Eval)),
-        command("redis-multi", Command::Multi),
-        command("redis-fcall", Command::Fcall),
+        pipelined(command("redis-eval-32", LIMITER)),
+        command("redis-multi", TRANSACTION),
+        command("redis-fcall", "FCALL limit 1 limit:<key> 60000"),
         row("mixed", Mixed, grpc, &[Etcd]),
         Row { clients: 1, ..row("get", Get, grpc, &[Etcd]) },
         row("get", Get, grpc, &[Etcd]),

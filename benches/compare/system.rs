@@ -460,7 +460,7 @@ impl Running {
             | System::Leased
             | System::ReadLeases
             | System::Secured
-            | System::Before => !matches!(protocol, Protocol::Grpc(_)),
+            | System::Before => !matches!(protocol, Protocol::Grpc(_) | Protocol::Calls(_)),
         }
     }
 

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::{
     TIMEOUT,
-    commands::{Command, CommandTarget},
+    commands::{CommandTarget, Commands, Link},
     files::{insert, write},
     http, machine, ratio,
     rows::workload,
@@ -128,7 +128,9 @@ async fn drive(running: &Running, options: &Options) -> Result<(Report, Vec<u64>
     let waits = system == System::Valkey;
     for client in 0..CLIENTS {
         let address = running.redis(if waits { 0 } else { client % running.nodes.len() });
-        targets.push(CommandTarget::open(&address, Command::Set, waits, TIMEOUT).await?);
+        targets.push(
+            CommandTarget::new(Link::redis(&address, waits).await?, Commands::PLAIN, 0).await?,
+        );
     }
     let _prompter = Prompter::start(running).await?;
     bench::load(&targets, &options.workload).await?;

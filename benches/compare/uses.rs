@@ -7,11 +7,15 @@ use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use larder::{
     bench::{ErrorKind, Operation, Target},
-    net::{Connector, RedisConnection, RedisReply},
+    net::{RedisConnection, RedisReply},
 };
 use tokio::{sync::Mutex, time::timeout};
 
-use super::{TIMEOUT, commands::new_number, waitaof::WAITAOF};
+use super::{
+    TIMEOUT,
+    commands::{connect, new_number},
+    waitaof::WAITAOF,
+};
 
 /// Counts a request in a fixed window. Returns the count and the rest of the window.
 const COUNT_REQUEST: &str = "
@@ -106,8 +110,7 @@ struct UseClient {
 
 impl UseTarget {
     pub(crate) async fn open(address: &str, usage: Use, waits: bool) -> Result<Self> {
-        let stream = timeout(TIMEOUT, Connector::system(address).open()).await??;
-        let mut connection = RedisConnection::new(stream);
+        let mut connection = connect(address).await?;
         let mut digests = Vec::new();
         for script in usage.scripts() {
             connection.send(&[b"SCRIPT", b"LOAD", script.as_bytes()]);

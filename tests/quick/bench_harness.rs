@@ -796,6 +796,18 @@ fn metrics_are_summed_over_labels_and_not_over_names() {
     assert_eq!(http::metric(text, "larder_log_sync"), None);
 }
 
+#[test]
+fn each_family_of_commands_has_a_row_in_the_comparison() {
+    let lines = include_str!("../../benches/compare/families.txt").lines();
+    let rows = lines.filter(|line| line.starts_with("read ") || line.starts_with("write "));
+    let timed: Vec<_> = rows.flat_map(str::split_whitespace).collect();
+    let table = larder::api::redis::documentation();
+    for family in table.lines().skip(2).take_while(|line| !line.is_empty()) {
+        let has_row = family.split('`').skip(1).step_by(2).any(|name| timed.contains(&name));
+        assert!(has_row, "add a row to benches/compare/families.txt for {family}");
+    }
+}
+
 #[tokio::test]
 async fn a_node_answers_over_http() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
