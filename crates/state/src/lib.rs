@@ -79,8 +79,8 @@ pub use elements::stream::{
     EntryId, Pending, Removed, StreamMetadata, compare_marks, fields_of_entry,
 };
 pub use elements::{
-    CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, QueryCost, Score,
-    ScoreRule, Span, Summary, Take, Wanted,
+    CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, Member, MemberCursor,
+    QueryCost, Score, ScoreRule, Span, Summary, Take, Wanted,
 };
 pub use eviction::early_eviction::EvictionPlan;
 pub use eviction::surcharge::KeyspaceRounding;

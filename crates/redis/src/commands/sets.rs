@@ -174,7 +174,7 @@ fn sscan(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// The members of a combination of sets.
 fn members_of(how: Combination, sets: &[Option<Collection>]) -> Result<Vec<(&[u8], Score)>, Reply> {
-    combined(how, sets, |_, _| Score::default())
+    combined(how, sets, usize::MAX, |_, _| Score::default())
 }
 
 fn combine(how: Combination, keys: &[Bytes]) -> Result<Plan, Reply> {

@@ -115,7 +115,7 @@ impl Union {
                 (Some(before), Aggregate::Most) => before.max(weighted),
             }
         };
-        let mut found = combined(self.how, sets, merge)?;
+        let mut found = combined(self.how, sets, usize::MAX, merge)?;
         let order = |(a, one): &(&[u8], Score), (b, other): &(_, _)| (one, a).cmp(&(other, b));
         quota::sort_by(&mut found, |(member, _)| member.len(), order)?;
         Ok(found)

@@ -140,9 +140,7 @@ pub(crate) fn count_common(
     let keys = keys.to_vec();
     Plan::optimistic([], move |txn| {
         let sets = all_elements(txn, &keys, types)?;
-        let how = Combination::Intersection;
-        let count = combined(how, &sets, |_, _| Score::default())?.len();
-        let limit = if limit == 0 { count } else { usize::try_from(limit).unwrap_or(count) };
-        Ok(count.min(limit).into())
+        let most = usize::try_from(limit).ok().filter(|most| *most > 0).unwrap_or(usize::MAX);
+        Ok(combined(Combination::Intersection, &sets, most, |_, _| Score::default())?.len().into())
     })
 }

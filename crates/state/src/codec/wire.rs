@@ -261,6 +261,13 @@ impl Reader {
         Ok(slice)
     }
 
+    /// Skips a length and that many bytes, and returns those.
+    pub(crate) fn skip_bytes(&mut self) -> Read<&[u8]> {
+        let length = self.count(1)?;
+        self.at += length;
+        Ok(&self.buffer[self.at - length..self.at])
+    }
+
     pub(crate) fn text(&mut self) -> Read<String> {
         let bytes = self.bytes()?;
         std::str::from_utf8(&bytes)

@@ -13,7 +13,8 @@
 //! The summary has the sum of the elements' hashes. So the state hash covers every element, at a
 //! constant cost for each change.
 //!
-//! Not here: the edits (`edit`, `hash`), the reads (`query`), and the keys (`keyspace`).
+//! Not here: the edits (`edit`, `hash`), the reads (`query`), merges (`members`), and the keys
+//! (`keyspace`).
 
 pub(crate) mod collections;
 mod difference;
@@ -23,6 +24,7 @@ pub(crate) mod fields;
 mod hash;
 mod large_field;
 mod list;
+mod members;
 mod pack;
 mod packed;
 mod query;
@@ -59,6 +61,7 @@ use crate::{
 pub(super) use difference::ElementEdit;
 pub use edit::{Edit, End, ScoreRule, Take};
 pub(super) use list::MAX_RUN_BYTES;
+pub use members::{Member, MemberCursor};
 pub use query::{CollectionQuery, CollectionResult, QueryCost, Span, Wanted};
 pub use score::Score;
 pub use summary::Summary;
@@ -244,9 +247,7 @@ impl Elements {
     /// The same elements in sequences.
     fn as_tree(&self) -> Cow<'_, Self> {
         let Some(packed) = &self.packed else { return Cow::Borrowed(self) };
-        let mut tree = Self::tree(self.value_type);
-        packed.iter().for_each(|(name, score)| tree.insert(name, score));
-        Cow::Owned(tree)
+        Cow::Owned(Self::of_members(self.value_type, self.len(), packed.iter()))
     }
 
     /// An empty collection that is not packed.

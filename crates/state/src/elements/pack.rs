@@ -9,7 +9,7 @@ use std::{borrow::Cow, ops::Range};
 
 use bytes::Bytes;
 
-use super::{Elements, End, Score};
+use super::{Elements, End, Score, packed};
 use crate::{
     DecodeError, Field, ValueType,
     codec::wire::{Reader, Writer},
@@ -38,8 +38,8 @@ impl Elements {
 
     /// Reads one element that [`Self::put_part`] wrote, and adds it.
     pub(crate) fn take_one(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        let (element, score) = get_one(reader, self.value_type)?;
-        self.insert(&element, score);
+        let score = get_score(reader, self.value_type)?;
+        self.insert(reader.skip_bytes()?, score);
         Ok(())
     }
 
@@ -113,8 +113,9 @@ impl Elements {
         };
         let mut count = 0_usize;
         while reader.left() > 0 {
-            let (element, _) = get_one(&mut reader, value_type)?;
-            if value_type == ValueType::LargeHash && Field::of_element(&element).is_none() {
+            get_score(&mut reader, value_type)?;
+            let element = reader.skip_bytes()?;
+            if value_type == ValueType::LargeHash && Field::of_element(element).is_none() {
                 return Err(reader.inconsistent("a field is damaged"));
             }
             count += 1;
@@ -134,6 +135,11 @@ impl Elements {
     /// As [`Self::list`].
     pub fn unpack(value: &Bytes, now: UnixMillis) -> Result<Self, DecodeError> {
         let (value_type, list) = Self::list(value.clone())?;
+        if matches!(value_type, ValueType::Set | ValueType::SortedSet) {
+            let mut rest = &value[1..];
+            let members = std::iter::from_fn(|| packed::take(&mut rest, value_type.has_scores()));
+            return Ok(Self::of_members(value_type, list.len(), members));
+        }
         let mut elements = Self::new(value_type);
         for (element, score) in list {
             match value_type {
@@ -173,11 +179,14 @@ fn put_one(
 }
 
 fn get_one(reader: &mut Reader, value_type: ValueType) -> Result<(Bytes, Score), DecodeError> {
-    let score = if value_type.has_scores() {
-        let score = Score::from_sortable(reader.u64_le()? as i64);
-        score.ok_or_else(|| reader.inconsistent("a score is no number"))?
-    } else {
-        Score::default()
-    };
+    let score = get_score(reader, value_type)?;
     Ok((reader.bytes()?, score))
+}
+
+fn get_score(reader: &mut Reader, value_type: ValueType) -> Result<Score, DecodeError> {
+    if !value_type.has_scores() {
+        return Ok(Score::default());
+    }
+    let score = Score::from_sortable(reader.u64_le()? as i64);
+    score.ok_or_else(|| reader.inconsistent("a score is no number"))
 }

@@ -123,6 +123,16 @@ impl<T> Default for Sequence<T> {
 }
 
 impl<T: Item> Sequence<T> {
+    /// The sequence of these items, built from the leaves up.
+    pub(crate) fn of(items: Vec<T>) -> Self {
+        let mut level = Child::of_parts(items, LEAF_MAX, Node::Leaf);
+        while level.len() > 1 {
+            level = Child::of_parts(level, INNER_MAX, Node::Inner);
+        }
+        let root = |root: Child<T>| Self { root: Some(root.node), sum: root.sum, copied: 0 };
+        level.pop().map(root).unwrap_or_default()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.sum.count
     }
@@ -383,7 +393,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// The items of a leaf from a position on.
-    fn leaf_from(&self, at: usize) -> &[T] {
+    pub(crate) fn leaf_from(&self, at: usize) -> &[T] {
         let (leaf, at) = self.leaf(at);
         &leaf[at..]
     }
@@ -476,6 +486,12 @@ fn own<'a, T: Item>(node: &'a mut Arc<Node<T>>, copied: &mut usize) -> &'a mut N
 impl<T: Item> Child<T> {
     fn new(node: Node<T>) -> Self {
         Self { sum: node.sum(), first: node.landmark(), node: Arc::new(node) }
+    }
+
+    /// Fills nodes with `most` parts each.
+    fn of_parts<P>(parts: Vec<P>, most: usize, node: fn(Vec<P>) -> Node<T>) -> Vec<Self> {
+        let (count, mut parts) = (parts.len().div_ceil(most), parts.into_iter());
+        (0..count).map(|_| Self::new(node(parts.by_ref().take(most).collect()))).collect()
     }
 }
 
