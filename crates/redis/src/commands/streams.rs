@@ -243,7 +243,7 @@ fn xadd(arguments: &Arguments) -> Result<Plan, Reply> {
         if let Some(trim) = trim {
             trim.apply(&key, txn)?;
         }
-        Ok(Reply::bulk(id.to_string()))
+        Ok(Reply::bulk(id.text()))
     })))
 }
 

@@ -93,7 +93,7 @@ pub(crate) fn entry(entry: &[u8]) -> Reply {
     let copied = |text: &[u8]| Reply::Bulk(Bytes::copy_from_slice(text));
     let fields = fields_of_entry(entry).flat_map(|field| [field.name, field.value]);
     let fields = Reply::Array(fields.map(copied).collect());
-    Reply::Array(vec![Reply::bulk(EntryId::of(entry).to_string()), fields])
+    Reply::Array(vec![Reply::bulk(EntryId::of(entry).text()), fields])
 }
 
 /// The entry at index `at` as a reply, whose bytes are deducted from `capacity`. `None` if they do

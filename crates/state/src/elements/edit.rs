@@ -425,6 +425,9 @@ impl Elements {
 
     /// Replaces the elements of a list at neighbouring places.
     fn splice(&mut self, places: Range<usize>, elements: &[Bytes]) {
+        if self.list.splice_run(places.clone(), elements) {
+            return;
+        }
         let start = places.start;
         self.remove_places(places);
         for (at, element) in elements.iter().enumerate() {

@@ -6,6 +6,7 @@
 
 use std::{borrow::Cow, ops::Range};
 
+use bytes::Bytes;
 use triomphe::ThinArc;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -108,29 +109,22 @@ impl Run {
         take(&mut self.packed()).unwrap_or_default()
     }
 
-    /// A copy of the run with `element` inserted at the offset `at`.
-    fn with(&self, at: usize, element: &[u8]) -> Self {
-        let mut rest = self.packed();
-        for _ in 0..at {
-            take(&mut rest);
+    /// A copy of the run with `elements` in place of those at some offsets; `None` if it would be
+    /// empty.
+    fn spliced(&self, offsets: Range<usize>, elements: &[impl AsRef<[u8]>]) -> Option<Self> {
+        let (mut rest, mut sum) = (self.packed(), Sum { count: self.len(), ..self.sum() });
+        (0..offsets.start).for_each(|_| _ = take(&mut rest));
+        let before = &self.packed()[..self.packed().len() - rest.len()];
+        offsets.map_while(|_| take(&mut rest)).for_each(|removed| sum.subtract(sum_of(removed)));
+        let added: usize = elements.iter().map(|element| element.as_ref().len() + 5).sum();
+        let mut packed = Vec::with_capacity(before.len() + added + rest.len());
+        packed.extend_from_slice(before);
+        for element in elements {
+            put(&mut packed, element.as_ref());
+            sum.add(sum_of(element.as_ref()));
         }
-        let before = self.packed().len() - rest.len();
-        let mut packed = Vec::with_capacity(self.packed().len() + element.len() + 5);
-        packed.extend_from_slice(&self.packed()[..before]);
-        put(&mut packed, element);
         packed.extend_from_slice(rest);
-        let mut sum = self.sum();
-        sum.add(sum_of(element));
-        Self::new(sum, &packed)
-    }
-
-    /// A copy of the run without the element at the offset `at`; `None` if it would be empty.
-    fn without(&self, at: usize) -> Option<Self> {
-        let mut rest = self.packed();
-        (0..at).for_each(|_| _ = take(&mut rest));
-        let (before, mut sum) = (&self.packed()[..self.packed().len() - rest.len()], self.sum());
-        sum.subtract(sum_of(take(&mut rest)?));
-        (sum.items > 0).then(|| Self::new(sum, &[before, rest].concat()))
+        (sum.items > 0).then(|| Self::new(sum, &packed))
     }
 
     /// The elements before a place, and the others.
@@ -240,8 +234,9 @@ impl List {
         let Some(present) = self.0.get(run) else {
             return self.0.insert(0, Self::run_of(element));
         };
-        if present.has_room_for(element) {
-            let joined = present.with(offset, element);
+        if present.has_room_for(element)
+            && let Some(joined) = present.spliced(offset..offset, &[element])
+        {
             return self.0.replace(run, joined);
         }
         // The element gets a new run. In the middle of a full run, split that run first.
@@ -268,12 +263,29 @@ impl List {
     }
 
     pub(super) fn remove(&mut self, at: usize) {
-        let Some((run, offset)) = self.0.locate_element(at) else { return };
-        match self.0.get(run).and_then(|run| run.without(offset)) {
+        self.splice_run(at..at + 1, &[]);
+    }
+
+    /// Replaces the elements at these positions with one copy of their run. Returns false, and does
+    /// nothing, unless one run has them all and has room for the new ones.
+    pub(super) fn splice_run(&mut self, places: Range<usize>, elements: &[Bytes]) -> bool {
+        let Some((run, start)) = self.0.locate_element(places.start) else { return false };
+        let offsets = start..start + places.len();
+        let Some(present) = self.0.get(run).filter(|run| offsets.end <= run.len()) else {
+            return false;
+        };
+        let added: usize = elements.iter().map(|element| element.len() + 2).sum();
+        let removed =
+            || present.iter().take(offsets.end).skip(start).map(<[u8]>::len).sum::<usize>();
+        if added > 0 && present.packed().len() - removed() + added > MAX_RUN_BYTES {
+            return false;
+        }
+        match present.spliced(offsets, elements) {
             Some(rest) => self.0.replace(run, rest),
             None => drop(self.0.remove(run)),
         }
         self.join(run);
+        true
     }
 
     /// Joins a small run with the next one.
@@ -291,6 +303,9 @@ impl List {
     /// list: it keeps the elements alive, so that the caller can free them outside the state's
     /// lock.
     pub(super) fn remove_range(&mut self, places: Range<usize>) -> Option<Self> {
+        if places.is_empty() || self.splice_run(places.clone(), &[]) {
+            return None;
+        }
         let before = (places.len() > MANY_ELEMENTS).then(|| self.clone());
         // Split at the end first, so that the two indexes below stay valid.
         self.cut(places.end);
@@ -386,6 +401,7 @@ mod tests {
         Push(usize),
         Remove(usize),
         RemoveRange(usize, usize),
+        Splice(usize, usize, usize),
         Freeze,
     }
 
@@ -396,6 +412,8 @@ mod tests {
             8 => length().prop_map(Step::Push),
             5 => any::<usize>().prop_map(Step::Remove),
             1 => (any::<usize>(), any::<usize>()).prop_map(|(from, to)| Step::RemoveRange(from, to)),
+            3 => (any::<usize>(), 0_usize..4, length())
+                .prop_map(|(at, count, length)| Step::Splice(at, count, length)),
             1 => Just(Step::Freeze),
         ]
     }
@@ -432,6 +450,12 @@ mod tests {
                         let places = from.min(to)..from.max(to);
                         expected.drain(places.clone());
                         list.remove_range(places);
+                    }
+                    Step::Splice(at, count, length) => {
+                        let at = at % (expected.len() + 1);
+                        if list.splice_run(at..at + count, &[element(length).into()]) {
+                            expected.splice(at..at + count, [element(length)]);
+                        }
                     }
                     Step::Freeze => frozen.push((expected.clone(), list.clone())),
                 }

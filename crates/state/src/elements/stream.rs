@@ -12,9 +12,9 @@
 
 use std::{cmp::Ordering, fmt, ops::Range, str::FromStr};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use crate::{Elements, Fields, elements::fields::find};
+use crate::{Elements, Fields, codec::wire::Writer, elements::fields::find};
 
 /// The length of an ID in an element.
 const ID_BYTES: usize = 16;
@@ -41,6 +41,13 @@ impl EntryId {
         Self { ms, number }
     }
 
+    /// As `to_string`, without growing the string step by step.
+    pub fn text(self) -> String {
+        let mut text = String::with_capacity(24);
+        fmt::write(&mut text, format_args!("{self}")).expect("a string takes any text");
+        text
+    }
+
     /// The next higher ID; `None` after the highest one.
     pub fn next(self) -> Option<Self> {
         match self.number.checked_add(1) {
@@ -51,12 +58,16 @@ impl EntryId {
 
     /// Encodes the entry with this ID and these fields, of which several may have the same name.
     pub fn entry<'a>(self, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Bytes {
-        let fields = Fields::pack(fields);
-        let mut entry = BytesMut::with_capacity(ID_BYTES + fields.len());
-        entry.put_u64(self.ms);
-        entry.put_u64(self.number);
-        entry.extend_from_slice(&fields);
-        entry.freeze()
+        /// Enough for a mark, and for most entries.
+        const USUAL_BYTES: usize = 160;
+        let mut entry = Writer::with_capacity(USUAL_BYTES);
+        entry.raw(&self.ms.to_be_bytes());
+        entry.raw(&self.number.to_be_bytes());
+        for (name, value) in fields {
+            entry.bytes(name);
+            entry.bytes(value);
+        }
+        entry.finish()
     }
 }
 
@@ -118,7 +129,7 @@ impl Removed {
 
     /// The element with the mark [`StreamMetadata::Last`] and these numbers.
     pub fn mark(&self, last: EntryId) -> Bytes {
-        let [last, deleted] = [last, self.deleted].map(|id| id.to_string());
+        let [last, deleted] = [last, self.deleted].map(EntryId::text);
         let count = self.count.to_string();
         let fields = [("last", &last), ("removed", &count), ("deleted", &deleted)];
         EntryId::default().entry(fields.map(|(name, value)| (name.as_bytes(), value.as_bytes())))
@@ -182,9 +193,9 @@ impl<'a> StreamMetadata<'a> {
             EntryId::default().entry(fields)
         };
         match self {
-            Self::Last(last) => of(&[("last", last.to_string().as_bytes())]),
+            Self::Last(last) => of(&[("last", last.text().as_bytes())]),
             Self::Group { group, last } => {
-                of(&[("group", group), ("last", last.to_string().as_bytes())])
+                of(&[("group", group), ("last", last.text().as_bytes())])
             }
             Self::Consumer { group, name, seen_ms } => of(&[
                 ("group", group),
@@ -193,7 +204,7 @@ impl<'a> StreamMetadata<'a> {
             ]),
             Self::Pending { group, entry } => of(&[
                 ("group", group),
-                ("pending", entry.id.to_string().as_bytes()),
+                ("pending", entry.id.text().as_bytes()),
                 ("consumer", entry.consumer),
                 ("delivered", entry.delivered_ms.to_string().as_bytes()),
                 ("deliveries", entry.deliveries.to_string().as_bytes()),
