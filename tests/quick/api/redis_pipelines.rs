@@ -267,9 +267,26 @@ async fn reads_that_arrive_together_share_a_read_index() {
     };
     let reads = command(&["DUMP", "a"]) + &command(&["XRANGE", "s", "-", "+"]);
     assert_eq!(confirmations(reads.repeat(20), 40).await, 1);
+    // Plain reads and errors between them share it too.
+    let mixed = [&["XLEN", "s"][..], &["GET", "a"], &["XREAD", "STREAMS", "s", "0"], &["XLEN"]];
+    let mixed: String = mixed.into_iter().map(command).collect();
+    assert_eq!(confirmations(mixed.repeat(20), 80).await, 1);
+    let replies = exchange(&server, &mixed.repeat(20), 80).await;
+    let kinds: String = replies.iter().map(|(line, _)| &line[..2]).collect();
+    assert_eq!(kinds, ":0$1*--E".repeat(20));
     // The command in between may have seen a later state.
     let apart = [command(&["DUMP", "a"]), command(&["SET", "a", "2"]), command(&["DUMP", "a"])];
     assert_eq!(confirmations(apart.concat(), 3).await, 2);
+    // Long reads leave the shared copy, but keep its read index and their places.
+    let members: Vec<_> = (0..20_000).map(|member| member.to_string()).collect();
+    let add: Vec<_> =
+        ["SADD", "set"].into_iter().chain(members.iter().map(String::as_str)).collect();
+    exchange(&server, &command(&add), 1).await;
+    let long = command(&["SINTERCARD", "2", "set", "set"]) + &command(&["XLEN", "s"]);
+    assert_eq!(confirmations(long.repeat(3), 6).await, 1);
+    let replies = exchange(&server, &(long.repeat(2) + &command(&["DEL", "set"]) + &long), 7).await;
+    let lines: Vec<_> = replies.iter().map(|(line, _)| &line[1..]).collect();
+    assert_eq!(lines, ["20000", "0", "20000", "0", "1", "0", "0"]);
     // A later read must see what was written meanwhile.
     let (mut stream, before) = (connect(&server).await, calls(&server).len());
     for _ in 0..2 {

@@ -42,11 +42,13 @@ pub enum RedisRoute {
     Held,
     /// Solo, after the route of the log has handed the command on.
     HandedOn,
+    /// On a snapshot that neighbouring reads share.
+    Reads,
 }
 
 /// The labels, in the order of [`RedisRoute`].
-const ROUTES: [&str; 8] =
-    ["log", "batch", "local_batch", "solo", "proxy", "cached_call", "held", "handed_on"];
+const ROUTES: [&str; 9] =
+    ["log", "batch", "local_batch", "solo", "proxy", "cached_call", "held", "handed_on", "reads"];
 
 /// What the Redis port has served.
 #[derive(Debug, Clone, Default)]

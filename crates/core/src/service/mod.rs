@@ -118,6 +118,7 @@ pub use routing::{
 pub use txn::batch::{QueuedTxn, RunTxn, Share, TxnOutcome};
 pub use txn::checked::CheckedTxn;
 pub use txn::reach::Reach;
+pub use txn::shared_copy::SharedCopy;
 pub use txn::solo::ForwardedTxn;
 
 // Only the service routes.

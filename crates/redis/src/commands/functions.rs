@@ -116,7 +116,7 @@ async fn registered_functions(client: &Client, library: &Library) -> Result<Vec<
     let arguments = vec![Bytes::new()];
     let text = library.script();
     let plan =
-        lua::plan(&Script { text, keys: Vec::new(), arguments, only_reads: true }, table::find);
+        lua::plan(Script { text, keys: Vec::new(), arguments, only_reads: true }, table::find);
     let Plan::Optimistic(transaction) = plan else { return Ok(Vec::new()) };
     let reply = client.run_without_keys(&transaction).await?;
     let Reply::Array(all) = reply else { return Err(reply) };

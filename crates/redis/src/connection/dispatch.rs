@@ -78,7 +78,7 @@ impl Handler<'_> {
                 Ok(Plan::Operations(one))
                     if self.for_leader.is_empty()
                         && one.is_single()
-                        && self.route(Kind::Plain, writes, true) == Route::Log =>
+                        && self.route(Kind::Plain, writes, true, false) == Route::Log =>
                 {
                     self.push(one, origin);
                 }
@@ -185,7 +185,9 @@ impl Handler<'_> {
         let plan = match command.run_for(arguments) {
             Run::Data(plan) => plan(arguments),
             Run::Waiting(begin) => match begin(arguments) {
-                Ok(wait) if writes && !wait.waits => Ok(wait.into_plan()),
+                Ok(wait) if !wait.waits && (writes || self.is_in_pipeline()) => {
+                    Ok(wait.into_plan())
+                }
                 _ => return Ok(self.begin().await?.then_some(begin)),
             },
             Run::Exec => {
@@ -214,7 +216,7 @@ impl Handler<'_> {
                         let script = script_calls::find(&self.client, arguments).await;
                         script.map(|script| {
                             writes = !script.only_reads;
-                            lua::plan(&script, table::find)
+                            lua::plan(script, table::find)
                         })
                     }
                 }
@@ -281,7 +283,7 @@ impl Handler<'_> {
     /// Runs a lone `FCALL` without a read of the libraries, and returns whether it has a reply.
     async fn run_cached_call(&mut self, arguments: &Arguments) -> Result<bool, End> {
         let is_chosen =
-            self.route(Kind::Call, true, true) == Route::CachedCall && !self.wire.is_over();
+            self.route(Kind::Call, true, true, false) == Route::CachedCall && !self.wire.is_over();
         let Some(call) = is_chosen.then(|| CachedCall::of(&self.client, arguments)).flatten()
         else {
             return Ok(false);
@@ -325,7 +327,17 @@ impl Handler<'_> {
             Plan::Publish(_) => Kind::Empty,
         };
         let fits_batch = !matches!(&origin, Origin::Remote(one) if !one.fits_batch());
-        match self.route(kind, writes, fits_batch) {
+        let may_share = !writes && self.may_share_copy(command, &origin);
+        let route = self.route(kind, writes, fits_batch, may_share);
+        if self.for_leader.has_reads() != (route == Route::Reads) {
+            self.settle_leader().await?;
+        }
+        match route {
+            Route::Reads => {
+                self.settle_pipeline().await?;
+                self.for_leader.push_read(origin.into_remote(), plan);
+                if self.for_leader.is_full() { self.settle().await } else { Ok(()) }
+            }
             Route::Batch | Route::CachedCall => {
                 let remote = match origin {
                     Origin::Command(words) if matches!(command.run, Run::Script(_)) => {
@@ -366,8 +378,13 @@ impl Handler<'_> {
         }
     }
 
+    /// Whether later commands have arrived, or earlier ones wait for a copy.
+    fn is_in_pipeline(&self) -> bool {
+        !self.wire.input.is_empty() || self.for_leader.has_reads()
+    }
+
     /// The route of the present command.
-    fn route(&self, kind: Kind, writes: bool, fits_batch: bool) -> Route {
+    fn route(&self, kind: Kind, writes: bool, fits_batch: bool, may_share: bool) -> Route {
         // On a node without a quorum, a local read must not join a batch: it would fail with it.
         let stays = || !writes && self.client.has_local_reads() && self.node.cluster.is_cut_off();
         let facts = Facts {
@@ -376,6 +393,8 @@ impl Handler<'_> {
             fits_batch: fits_batch && !self.is_large,
             has_earlier: !self.pipeline.is_empty() || !self.for_leader.is_empty(),
             follows_batch: self.for_leader.needs_leader() && !stays(),
+            may_share,
+            follows_reads: self.for_leader.has_reads(),
             has_later: !self.wire.input.is_empty(),
             may_hold: self.has_slow_network
                 && self.pipeline.is_empty()

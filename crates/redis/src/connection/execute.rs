@@ -2,8 +2,9 @@
 //!
 //! Commands wait in one of two queues. `pipeline` has operations, which run in groups that share a
 //! read or a log entry. `for_leader` has commands for the leader's batch; on a slow network it also
-//! *holds* plain commands, in case such a command follows. To *settle* a queue is to execute its
-//! commands and write their replies. A command that fits neither runs *solo*, on its own snapshot.
+//! *holds* plain commands, in case such a command follows. At other times it has `reads` that share
+//! a snapshot. To *settle* a queue is to execute its commands and write their replies. A command
+//! that fits neither runs *solo*, on its own snapshot.
 
 use std::pin::pin;
 
@@ -41,7 +42,7 @@ impl Handler<'_> {
             Plan::Optimistic(transaction) => {
                 self.settle_pipeline().await?;
                 // Boxed, or every MULTI and EXEC would copy its size.
-                Box::pin(self.run_solo(&transaction, &origin, writes)).await?;
+                Box::pin(self.run_solo(&transaction, &origin, writes, false)).await?;
             }
             Plan::Publish(published) => {
                 if let Err(error) = self.client.check_channel(&published.channel, Right::Write) {
@@ -69,23 +70,22 @@ impl Handler<'_> {
     }
 
     /// Runs a transaction on its own snapshot, and replies. All earlier commands have their
-    /// replies.
-    async fn run_solo(
+    /// replies. A read that `is_confirmed` needs no read index. Returns whether the transaction has
+    /// only read, and has met the consistency level on this node.
+    pub(super) async fn run_solo(
         &mut self,
         transaction: &ReadModifyWrite,
         origin: &Origin<'_>,
         writes: bool,
-    ) -> Result<(), End> {
+        is_confirmed: bool,
+    ) -> Result<bool, End> {
         self.node.metrics.redis.routed(RedisRoute::Solo, 1);
         self.has_executed = true;
         self.wire.send().await?;
         self.check_cut()?;
         self.timer.start();
-        // Neighbouring reads that arrived together share a read index. A command between
-        // them may have seen a later state than this node has.
-        let (only_reads, arrivals) = (!writes && !origin.is_watched(), self.wire.arrivals);
-        let shares = self.confirmed_read.take() == Some((self.commands - 1, arrivals));
-        self.client.read_index = match (only_reads, shares) {
+        let only_reads = !writes && !origin.is_watched();
+        self.client.read_index = match (only_reads, is_confirmed) {
             (true, true) => ReadIndex::Shared,
             (true, false) => ReadIndex::ByLevel,
             (false, _) => ReadIndex::Own,
@@ -104,9 +104,6 @@ impl Handler<'_> {
             ),
         };
         let read_index = std::mem::replace(&mut self.client.read_index, ReadIndex::Own);
-        if only_reads && read_index == ReadIndex::Confirmed {
-            self.confirmed_read = Some((self.commands, arrivals));
-        }
         let reply = reply.unwrap_or_else(Reply::from);
         self.take_permit(&mut work, &reply);
         drop(work);
@@ -114,21 +111,25 @@ impl Handler<'_> {
         if pacing::is_over(pacing::CLOCK_WEIGHT) {
             self.throttle().await;
         }
-        Ok(())
+        Ok(read_index == ReadIndex::Confirmed)
     }
 
     /// Runs a command solo although its plan has only operations.
     pub(super) async fn run_plain_solo(&mut self, command: RemoteCommand) -> Result<(), End> {
         match command.to_txn() {
-            Ok(transaction) => self.run_solo(&transaction, &Origin::Remote(command), true).await,
+            Ok(txn) => self.run_solo(&txn, &Origin::Remote(command), true, false).await.map(drop),
             Err(error) => self.answer(error.into()).await,
         }
     }
 
     /// Has the leader run the commands that wait for it, if any, and writes their replies.
-    /// Commands that are only held join the pipeline.
+    /// Commands that are only held join the pipeline, and `reads` run on this node.
     pub(super) async fn settle_leader(&mut self) -> Result<(), End> {
-        if self.for_leader.is_empty() { Ok(()) } else { Box::pin(self.ask_leader()).await }
+        match self.for_leader.is_empty() {
+            true => Ok(()),
+            false if self.for_leader.has_reads() => Box::pin(self.settle_reads()).await,
+            false => Box::pin(self.ask_leader()).await,
+        }
     }
 
     /// Empties `for_leader`. Sends its commands in one *piece* for each shard, and runs those here
@@ -221,7 +222,7 @@ impl Handler<'_> {
     }
 
     /// Refuses the next commands on data if the client has left, or does not read.
-    fn may_begin(&mut self) -> Result<(), Error> {
+    pub(super) fn may_begin(&mut self) -> Result<(), Error> {
         self.wire.check_present()?;
         self.check_unread()
     }

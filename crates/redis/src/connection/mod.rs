@@ -8,7 +8,8 @@
 //! 2. `admission` refuses a command that the client may not run now, and `redirect` sends a client
 //!    of Redis Cluster to a leader. `transaction_memory` makes MULTI and EXEC wait for memory.
 //! 3. `dispatch` plans the command, `route` chooses how it runs, and `execute` runs it. `pipeline`
-//!    joins neighbouring operations, `steps` splits a command by hash slot, and `blocking` waits.
+//!    joins neighbouring operations, and `reads` neighbouring reads that need a copy. `steps`
+//!    splits a command by hash slot, and `blocking` waits.
 //! 4. `replies` writes the reply, and `command_timer` counts the command.
 
 mod admission;
@@ -19,6 +20,7 @@ mod dispatch;
 mod ends;
 mod execute;
 mod pipeline;
+mod reads;
 mod redirect;
 mod replies;
 mod route;
@@ -84,7 +86,6 @@ pub(crate) async fn serve(
         present_pop: None,
         deletions: None,
         commands: 0,
-        confirmed_read: None,
         has_executed: false,
         has_slow_network: false,
         is_large: false,
@@ -148,7 +149,8 @@ struct Handler<'a> {
     parser: Parser,
     /// Commands that wait to run as operations. To *settle* is to run all waiting commands.
     pipeline: Pipeline,
-    /// Commands that wait for the leader's batch. Empty unless `pipeline` is empty.
+    /// Commands that wait for a copy: that of the leader's batch, or one for `reads`. Empty unless
+    /// `pipeline` is empty.
     for_leader: BatchQueue,
     timer: CommandTimer,
     /// The present command, if it is a pop that may go back.
@@ -157,8 +159,6 @@ struct Handler<'a> {
     deletions: Option<Arc<DeletionWatch>>,
     /// Counts the commands.
     commands: u64,
-    /// The number of the last read that had a read index, and [`Wire::arrivals`] before it began.
-    confirmed_read: Option<(u64, u64)>,
     /// Whether a group of the commands that were read together has been executed.
     has_executed: bool,
     /// Whether round trips to the leader were slow when the present commands arrived.

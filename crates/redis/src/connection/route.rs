@@ -13,6 +13,8 @@
 //! or aborts, because all clients wait for a batch. Apply and a run on a snapshot both ask `aborts`
 //! whether an error ends the transaction, so no command or script can ignore such an error.
 //!
+//! `reads` hands on a long read, and one whose keys another shard has.
+//!
 //! The client's node runs a batch itself for a PUBLISH in MULTI, whose reply counts that node's
 //! subscribers.
 //!
@@ -33,6 +35,8 @@ pub(super) enum Route {
     Batch,
     /// Like `Batch`, for FCALL with the node's cached function libraries, which saves a read.
     CachedCall,
+    /// On a copy that it shares with the reads beside it.
+    Reads,
     /// On its own copy.
     Solo,
 }
@@ -73,6 +77,10 @@ pub(super) struct Facts {
     pub(super) has_earlier: bool,
     /// Whether those earlier commands go to a batch, and this command may join them.
     pub(super) follows_batch: bool,
+    /// Whether it is a single command that may share a copy with other reads.
+    pub(super) may_share: bool,
+    /// Whether the earlier commands are such reads.
+    pub(super) follows_reads: bool,
     /// Whether later commands have arrived.
     pub(super) has_later: bool,
     /// Whether the network is slow, and the client's plain commands may join a batch.
@@ -81,7 +89,9 @@ pub(super) struct Facts {
 
 /// `is_on` tells which routes `--routes-off` has left on.
 pub(super) fn choose(facts: Facts, is_on: impl Fn(Shortcut) -> bool) -> Route {
-    let Facts { kind, writes, fits_batch, has_earlier, follows_batch, has_later, may_hold } = facts;
+    let Facts { kind, writes, fits_batch, has_earlier, follows_batch, has_later, may_hold, .. } =
+        facts;
+    let may_share = facts.may_share && !writes && fits_batch;
     let may_batch = fits_batch && is_on(Shortcut::Batch);
     let needs_copy =
         matches!(kind, Kind::Optimistic | Kind::Call) || writes && !is_on(Shortcut::Log);
@@ -92,6 +102,8 @@ pub(super) fn choose(facts: Facts, is_on: impl Fn(Shortcut) -> bool) -> Route {
             Route::CachedCall
         }
         _ if may_batch && (follows_batch || needs_copy && writes) => Route::Batch,
+        Kind::Plain | Kind::Optimistic if may_share && facts.follows_reads => Route::Reads,
+        Kind::Optimistic if may_share && has_later => Route::Reads,
         _ if needs_copy => Route::Solo,
         Kind::Plain if may_batch && may_hold && has_later && is_on(Shortcut::Held) => Route::Held,
         _ => Route::Log,
@@ -115,6 +127,8 @@ mod tests {
                 fits_batch,
                 has_earlier,
                 follows_batch,
+                may_share: true,
+                follows_reads: has_earlier && !follows_batch,
                 has_later,
                 may_hold,
             };

@@ -218,7 +218,7 @@ impl PreparedCommand {
                 let plan = run.plan(arguments).unwrap_or(Err(Reply::Null));
                 plan.unwrap_or_else(replied)
             }
-            Self::Script(script) => lua::plan(script, table::find),
+            Self::Script(script) => lua::plan(script.clone(), table::find),
             Self::Replied(reply) => replied(reply.clone()),
             Self::Packed(_) => Plan::Optimistic(as_txn(Vec::new(), vec![self.clone()])),
         }

@@ -45,8 +45,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::{
     limits::{
-        MAX_MEMORY, MAX_TIME, OVER, PRELUDE_NAME, TIME_PER_KEY, at_call, broken, exceeded_limit,
-        failed, late, text_of, within_quota,
+        FEW_BYTES, MAX_MEMORY, MAX_TIME, OVER, PRELUDE_NAME, TIME_PER_KEY, at_call, broken,
+        creating, exceeded_limit, failed, late, text_of, within_quota,
     },
     pattern::{Capture, Length, Match},
     state::{STEP, State},
@@ -109,8 +109,7 @@ fn compile(lua: &Lua, text: &[u8], name: &str) -> mlua::Result<Function> {
 }
 
 /// Plans a script as a transaction.
-pub(crate) fn plan(script: &Script, find_command: FindCommand) -> Plan {
-    let script = script.clone();
+pub(crate) fn plan(script: Script, find_command: FindCommand) -> Plan {
     Plan::Optimistic(Box::new(move |txn, caller| run(&script, find_command, txn, caller)))
 }
 
@@ -140,8 +139,6 @@ pub(crate) fn run(
 struct Sandbox {
     lua: Lua,
     state: State,
-    /// The Rust functions that the prelude calls. Each script gets a new `call` in this table.
-    functions: Table,
     /// The prelude's function that runs a script, and catches its errors.
     run: Function,
     /// The tables that outlive a script, and the function that restores their fields.
@@ -168,11 +165,10 @@ impl Sandbox {
         let state = State::default();
         state.set_checkpoints(&lua, STEP)?;
         lua.set_app_data(state.clone());
-        let functions = functions(&lua, &state)?;
         let prelude = lua.load(PRELUDE).set_name(format!("={PRELUDE_NAME}"));
-        let (run, globals, clean) = prelude.call(&functions)?;
+        let (run, globals, clean) = prelude.call(functions(&lua, &state)?)?;
         let (is_dirty, compiled) = Default::default();
-        Ok(Self { lua, state, functions, run, globals, clean, is_dirty, compiled })
+        Ok(Self { lua, state, run, globals, clean, is_dirty, compiled })
     }
 
     /// Runs a script.
@@ -183,14 +179,14 @@ impl Sandbox {
         txn: &mut CheckedTxn<'_>,
         caller: &mut Caller<'_>,
     ) -> Result<Reply, Reply> {
-        let Self { lua, state, functions, run, .. } = self;
+        let Self { lua, state, run, .. } = self;
         state.reset(lua).map_err(broken)?;
         let (function, is_pure) = self.function(&script.text)?;
         // Until the script has ended normally, assume that it has changed the globals.
         self.is_dirty.set(true);
         let outcome = lua.scope(|scope| {
             // The host side of `redis.call`: returns the reply, and whether it is an error.
-            let call = scope.create_function_mut(|lua, arguments: MultiValue| {
+            let call = |lua: &Lua, arguments: MultiValue| {
                 let (used_keys, most) = (txn.used_keys(), 2 * state.most_memory());
                 let reply = match copied(arguments, most, txn)? {
                     Ok(arguments) => call(script, find_command, txn, caller, &arguments),
@@ -202,6 +198,9 @@ impl Sandbox {
                 }
                 let new_keys = txn.used_keys().saturating_sub(used_keys);
                 quota::earn(TIME_PER_KEY * new_keys as u32);
+                if let Reply::Integer(number) = reply {
+                    return Ok((Value::Number(number as f64), false));
+                }
                 let bytes = reply.encoded_bytes();
                 if bytes > MAX_VALUE_BYTES {
                     state.make_room_for(lua, reply.longest_text())?;
@@ -218,9 +217,19 @@ impl Sandbox {
                         }
                     })?;
                 Ok((value, is_error))
+            };
+            let Script { keys, arguments, .. } = script;
+            let most_bytes = self.prepare_for_arguments(script)?;
+            let arguments = creating(lua, most_bytes, || {
+                let table =
+                    |texts: &[Bytes]| lua.create_sequence_from(texts.iter().map(LuaString::wrap));
+                Ok::<_, Error>((
+                    function,
+                    scope.create_function_mut(call)?,
+                    table(keys)?,
+                    table(arguments)?,
+                ))
             })?;
-            functions.raw_set("call", call)?;
-            let arguments = self.arguments(function, script)?;
             state.is_running.store(true, Relaxed);
             let outcome = run.call::<(bool, Value, bool)>(arguments);
             // A command gets incomplete results once the script's time is over. This last
@@ -238,6 +247,10 @@ impl Sandbox {
         let (is_done, value, is_restored) = outcome.map_err(broken)?;
         self.is_dirty.set(!(is_pure && is_restored));
         match (is_done, value) {
+            // Looking for a field creates its name.
+            (true, table @ Value::Table(_)) => {
+                creating(lua, FEW_BYTES, || reply::to_reply(&table, state))
+            }
             (true, value) => reply::to_reply(&value, state),
             (false, error @ Value::Table(_)) => match reply::to_reply(&error, state)? {
                 error @ Reply::Error(_) => Err(error),
@@ -251,36 +264,20 @@ impl Sandbox {
         }
     }
 
-    /// The arguments of the prelude's `run`: the compiled script, then `KEYS` and `ARGV`.
-    ///
-    /// Creating Lua strings from Rust is slow, so a few short ones travel as one string, followed
-    /// by the number of keys and each length. Otherwise they travel as two tables.
-    fn arguments(&self, function: Function, script: &Script) -> mlua::Result<MultiValue> {
-        /// The most strings that travel joined. Lua takes only a few thousand values in a call.
-        const FEW: usize = 200;
-        let (lua, Script { keys, arguments, .. }) = (&self.lua, script);
-        let mut values = vec![Value::Function(function)];
+    /// Makes room for `KEYS` and `ARGV`, and returns the most bytes that they take in Lua.
+    fn prepare_for_arguments(
+        &self,
+        Script { keys, arguments, .. }: &Script,
+    ) -> mlua::Result<usize> {
+        /// More than a string and its place in a table take, besides its bytes.
+        const STRING_BYTES: usize = 64;
+        let count = keys.len() + arguments.len();
+        within_quota(count).map_err(Error::runtime)?;
         let bytes: usize = keys.iter().chain(arguments).map(Bytes::len).sum();
-        within_quota(keys.len() + arguments.len()).map_err(Error::runtime)?;
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
-        self.state.make_room_for(lua, longest.max(bytes / 2))?;
-        self.state.prepare_for_strings(lua, bytes)?;
-        if keys.len() + arguments.len() > FEW || bytes > MAX_VALUE_BYTES {
-            for texts in [keys, arguments] {
-                let table = lua.create_table_with_capacity(texts.len(), 0)?;
-                for (at, text) in texts.iter().enumerate() {
-                    table.raw_set(at + 1, lua.create_string(text)?)?;
-                }
-                values.push(Value::Table(table));
-            }
-            return Ok(values.into());
-        }
-        let texts = || keys.iter().chain(arguments);
-        let all: Vec<u8> = texts().flatten().copied().collect();
-        values.push(Value::String(lua.create_string(all)?));
-        values.push(Value::Integer(keys.len() as i64));
-        values.extend(texts().map(|text| Value::Integer(text.len() as i64)));
-        Ok(values.into())
+        self.state.make_room_for(&self.lua, longest.max(bytes / 2))?;
+        self.state.prepare_for_strings(&self.lua, bytes)?;
+        Ok(FEW_BYTES + bytes + count * STRING_BYTES)
     }
 
     /// The compiled script, and whether it is pure. Nothing that a script leaves in its function
@@ -455,7 +452,8 @@ fn most_memory(lua: &Lua) -> usize {
 
 fn encode(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
     let text = match (values.len(), values.into_iter().next()) {
-        (1, Some(value)) => json::encode(lua, &value, most_memory(lua)),
+        // It looks up only strings that exist.
+        (1, Some(value)) => creating(lua, 0, || json::encode(&value, most_memory(lua))),
         _ => Err("bad argument #1 to 'encode' (expected 1 argument)".into()),
     };
     lua.create_string(text.map_err(|why| at_call(lua, why))?)

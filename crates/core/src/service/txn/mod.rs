@@ -15,9 +15,9 @@
 //! ```
 //!
 //! `checked` checks each key against the caller's role, in both cases. A transaction that only
-//! reads runs solo at once. `retry_queue` orders the solo transactions that conflict.
-//! Transactions wait in `batch_queues`, and `overlap` has the batches in flight. In a spread
-//! keyspace, a transaction stays within its `reach`.
+//! reads runs solo at once, or with its neighbours on a `shared_copy`. `retry_queue` orders the
+//! solo transactions that conflict. Transactions wait in `batch_queues`, and `overlap` has the
+//! batches in flight. In a spread keyspace, a transaction stays within its `reach`.
 
 pub(super) mod batch;
 pub(super) mod batch_queues;
@@ -25,4 +25,5 @@ pub(super) mod checked;
 mod overlap;
 pub(super) mod reach;
 pub(super) mod retry_queue;
+pub(super) mod shared_copy;
 pub(super) mod solo;

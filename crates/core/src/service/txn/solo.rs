@@ -180,13 +180,13 @@ impl Frontend {
         let (id, view) = self.frozen_within(keyspace, reach, consistency, ctx).await?;
         work.begin_attempt().await;
         let mut optimistic = OptimisticTxn::new(view);
-        let done = self.run_on_copy(id, reach, &mut optimistic, &transaction, work, ctx)?;
+        let done = self.run_on_copy(id, reach, &mut optimistic, transaction, work, ctx)?;
         Ok((optimistic, done))
     }
 
     /// Refuses a role without any permission in "default", so that it cannot keep the node busy.
     /// For other keyspaces, the lookup of the name does that.
-    async fn admit_solo(&self, keyspace: &KeyspaceName, ctx: Ctx) -> Result<()> {
+    pub(super) async fn admit_solo(&self, keyspace: &KeyspaceName, ctx: Ctx) -> Result<()> {
         if keyspace.other().is_none() {
             self.cache.keyspace(DEFAULT_KEYSPACE_NAME, ctx).await?;
         }
@@ -282,12 +282,12 @@ impl Frontend {
 
     /// Runs a transaction on a copy, and checks its caller's permissions. An error that aborts the
     /// transaction is returned even if `transaction` has ignored it.
-    fn run_on_copy<T>(
+    pub(super) fn run_on_copy<T>(
         &self,
         id: u32,
         reach: &Reach,
         optimistic: &mut OptimisticTxn,
-        transaction: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        transaction: impl FnOnce(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkQuota,
         ctx: Ctx,
     ) -> Result<T> {

@@ -5,6 +5,9 @@
 //!
 //! On a slow network, the first plain commands of a pipeline are [held](BatchQueue::hold) here too.
 //! If a command for the leader follows them, the whole pipeline needs only one round trip to it.
+//!
+//! Instead of these, the queue can have [reads](BatchQueue::push_read) that share a copy on this
+//! node.
 
 use std::collections::VecDeque;
 
@@ -39,6 +42,7 @@ pub(crate) struct BatchQueue {
     waiting: VecDeque<CommandOrReply>,
     bytes: usize,
     needs_leader: bool,
+    has_reads: bool,
 }
 
 pub(crate) enum CommandOrReply {
@@ -71,12 +75,27 @@ impl BatchQueue {
         self.needs_leader
     }
 
+    /// Whether its commands only read, and stay on this node.
+    pub(crate) fn has_reads(&self) -> bool {
+        self.has_reads
+    }
+
+    /// Adds a read. The queue must have no other commands than such reads.
+    pub(crate) fn push_read(&mut self, command: RemoteCommand, plan: Plan) {
+        debug_assert!(self.has_reads || self.is_empty(), "a read joins other commands");
+        self.has_reads = true;
+        self.hold(command, plan);
+    }
+
     pub(crate) fn may_hold(&self) -> bool {
-        !MAX_HELD.reached_if(self.waiting.len() >= MAX_HELD.get()) && !self.is_full()
+        !self.has_reads
+            && !MAX_HELD.reached_if(self.waiting.len() >= MAX_HELD.get())
+            && !self.is_full()
     }
 
     /// Adds a command for the leader.
     pub(crate) fn push(&mut self, command: RemoteCommand, plan: Plan) {
+        debug_assert!(!self.has_reads, "a command for the leader joins reads");
         self.needs_leader = true;
         self.hold(command, plan);
     }
@@ -95,7 +114,7 @@ impl BatchQueue {
     pub(crate) fn next(&mut self) -> Option<CommandOrReply> {
         let next = self.waiting.pop_front();
         if self.waiting.is_empty() {
-            (self.bytes, self.needs_leader) = (0, false);
+            (self.bytes, self.needs_leader, self.has_reads) = (0, false, false);
             self.waiting.shrink_to(MAX_COMMANDS.get() / 8);
         }
         next

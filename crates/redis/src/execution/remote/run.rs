@@ -25,12 +25,15 @@ use crate::{
         exec::{PreparedCommand, as_txn},
         script_calls::cached_script,
     },
-    node::{Node, costs::CHEAP},
+    node::{Node, costs::CHEAP, script_cache::Script},
     observe::{Parents, RedisRoute},
     planning::{command::Run, plan::Plan},
     planted::{self, Bug},
     protocol::{databases::database_of_keyspace, reply::Reply},
-    scripting::stored_libraries::{self, LibraryVersion},
+    scripting::{
+        lua,
+        stored_libraries::{self, LibraryVersion},
+    },
     service::{
         self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn,
         Published, QueuedTxn, RoleId, Share, TxnResult,
@@ -267,6 +270,13 @@ fn run_one(
     let plan = match command {
         // If the arguments are invalid, the command falls back, and the client's node makes the
         // error.
+        RemoteCommand::One(RemoteStep::Words(words)) => match checked_run(words) {
+            Some(Run::Script(_)) => lua::plan(script(node, words, role)?, table::find),
+            run => {
+                let plan = run.and_then(|run| run.plan(words)).ok_or(Refusal::Fallback)?;
+                plan.unwrap_or_else(|error| PreparedCommand::Replied(error).plan())
+            }
+        },
         RemoteCommand::One(one) => step(node, one, role)?.plan(),
         RemoteCommand::Transaction { steps, watched } => {
             let steps = steps.iter().map(|one| step(node, one, role));
@@ -304,6 +314,12 @@ fn run_one(
 }
 
 impl RemoteCommand {
+    /// A new plan for a plain command, whose first plan a run has used up.
+    pub(crate) fn plan_again(&self) -> Plan {
+        let step = self.steps().first().and_then(resolved_step);
+        step.unwrap_or_else(|| PreparedCommand::Replied(unknown().into())).plan()
+    }
+
     /// The command as one change on a copy. Its scripts must have been resolved.
     pub(crate) fn to_txn(&self) -> Result<ReadModifyWrite> {
         let step = |step: &RemoteStep| resolved_step(step).ok_or_else(unknown);
@@ -329,13 +345,19 @@ fn step(
         return Ok(step);
     }
     let RemoteStep::Words(words) = step else { return Err(Refusal::Fallback) };
-    let command = words.first().and_then(|name| table::find(name)).ok_or(Refusal::Fallback)?;
-    command.check(words).map_err(|_| Refusal::Fallback)?;
-    let Run::Script(_) = command.run_for(words) else { return Err(Refusal::Fallback) };
-    let role = || role.to_owned();
-    cached_script(&node.scripts, words, role)
-        .map(PreparedCommand::Script)
-        .map_err(|_| Refusal::NeedsText)
+    let Some(Run::Script(_)) = checked_run(words) else { return Err(Refusal::Fallback) };
+    script(node, words, role).map(PreparedCommand::Script)
+}
+
+/// The script of a command, from this node's cache.
+fn script(node: &Node, words: &[Bytes], role: &str) -> std::result::Result<Script, Refusal> {
+    cached_script(&node.scripts, words, || role.to_owned()).map_err(|_| Refusal::NeedsText)
+}
+
+/// How a command runs; `None` if it is unknown, or has a wrong number of arguments.
+fn checked_run(words: &[Bytes]) -> Option<Run> {
+    let command = table::find(words.first()?).filter(|command| command.check(words).is_ok())?;
+    Some(command.run_for(words))
 }
 
 /// Prepares a step that needs no lookup of a script; `None` for any other step, or an invalid one.
@@ -346,8 +368,7 @@ pub(super) fn resolved_step(step: &RemoteStep) -> Option<PreparedCommand> {
         RemoteStep::Packed(all) => return Some(PreparedCommand::Packed(Arc::clone(all))),
         RemoteStep::Replied(reply) => return Some(PreparedCommand::Replied(reply.clone())),
     };
-    let command = table::find(words.first()?).filter(|command| command.check(words).is_ok())?;
-    let run = command.run_for(words);
+    let run = checked_run(words)?;
     matches!(run, Run::Data(_) | Run::Waiting(_) | Run::Publish(_))
         .then(|| PreparedCommand::Data(run, words.clone()))
 }

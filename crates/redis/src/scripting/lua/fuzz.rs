@@ -59,7 +59,7 @@ fn describe(value: &Value, decimals: usize, depth: usize) -> Option<String> {
 
 fn json_texts() -> Vec<Vec<u8>> {
     let lua = new_lua();
-    let encode = |value| json::encode(&lua, value, SCRIPT_BYTES).expect("the sample has a JSON");
+    let encode = |value| json::encode(value, SCRIPT_BYTES).expect("the sample has a JSON");
     let lenient = br#" [null, "\ud83d\ude00\u00e9\b", 0x1F, -inf, nan, 1.5E+3] "#.to_vec();
     samples(&lua).iter().map(encode).chain([lenient]).collect()
 }
@@ -74,7 +74,7 @@ fn run_json(input: &[u8]) -> bool {
             return false;
         }
     };
-    let again = within(limit, || json::encode(&lua, &value, SCRIPT_BYTES))
+    let again = within(limit, || json::encode(&value, SCRIPT_BYTES))
         .and_then(|text| json::decode(&lua, &text));
     match again {
         // `cjson` writes 14 digits.

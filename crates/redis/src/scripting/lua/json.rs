@@ -2,12 +2,12 @@
 //!
 //! As that library does, it takes some text that is not JSON, such as `nan` and `0x10`.
 
-use std::ops::RangeInclusive;
+use std::{borrow::Cow, ops::RangeInclusive};
 
-use mlua::{Lua, Table, Value};
+use mlua::{Error, Lua, LuaString, Table, Value};
 
 use super::{
-    limits::{NO_MEMORY, text_of, within_quota},
+    limits::{NO_MEMORY, creating, text_of, within_quota},
     number::{self, number_of},
 };
 
@@ -17,15 +17,20 @@ const MAX_DEPTH: usize = 1000;
 const SAFE_INDEX: usize = 10;
 /// Escaping or reading this many bytes of a string counts as one step of the request's quota.
 const STEP_BYTES: usize = 64;
+/// About the JSON of a small table.
+const USUAL_BYTES: usize = 128;
+/// The most bytes in Lua for one byte of JSON: half of a table, in an array that grows.
+const GROWTH: usize = 48;
 
 /// The JSON of a value, with at most `room` bytes.
 ///
 /// # Errors
 /// The error message of cjson.
-pub(super) fn encode(lua: &Lua, value: &Value, room: usize) -> Result<Vec<u8>, String> {
+pub(super) fn encode(value: &Value, room: usize) -> Result<Vec<u8>, String> {
     // `open` is the stack of unfinished tables, the innermost last.
     let (mut text, mut open) = (Vec::new(), Vec::new());
-    write(value, &mut text, &mut open)?;
+    let mut room_ahead = room;
+    write(value, &mut text, &mut open, &mut room_ahead)?;
     loop {
         let depth = open.len();
         let Some(table) = open.last_mut() else { return Ok(text) };
@@ -47,30 +52,30 @@ pub(super) fn encode(lua: &Lua, value: &Value, room: usize) -> Result<Vec<u8>, S
                     continue;
                 }
             },
-            Rest::Fields(keys) => match keys.next() {
-                Some(key) => {
-                    text.extend((text.last() != Some(&b'{')).then_some(b','));
-                    let (name, value) = match key {
-                        Key::Text(name) => {
-                            let value = lua.create_string(&name);
-                            (name, value.and_then(|name| table.table.raw_get(name)))
-                        }
-                        Key::Number(key) => {
-                            (number::text(key, 14).into(), table.table.raw_get(key))
-                        }
-                    };
-                    quote(&name, &mut text);
-                    text.push(b':');
-                    value
-                }
-                None => {
+            Rest::Fields(keys) => {
+                let Some(key) = keys.next() else {
                     text.push(b'}');
                     open.pop();
                     continue;
-                }
-            },
+                };
+                text.extend((text.last() != Some(&b'{')).then_some(b','));
+                let (name, value) = match key {
+                    Key::Written(fields) => {
+                        text.extend_from_slice(&fields);
+                        continue;
+                    }
+                    Key::Text(name) => {
+                        let value = table.table.raw_get(LuaString::wrap(&name));
+                        (name, value)
+                    }
+                    Key::Number(key) => (number::text(key, 14).into(), table.table.raw_get(key)),
+                };
+                quote(&name, &mut text);
+                text.push(b':');
+                value
+            }
         };
-        write(&value.map_err(|error| text_of(&error))?, &mut text, &mut open)?;
+        write(&value.map_err(|error| text_of(&error))?, &mut text, &mut open, &mut room_ahead)?;
     }
 }
 
@@ -90,38 +95,48 @@ enum Rest {
 enum Key {
     Text(Vec<u8>),
     Number(f64),
+    /// The JSON of neighbouring fields that have no tables, so that they need no lookup.
+    Written(Vec<u8>),
 }
 
-/// Writes a value, or the beginning of a table.
-fn write(value: &Value, text: &mut Vec<u8>, open: &mut Vec<Open>) -> Result<(), String> {
-    within_quota(1 + value.as_string().map_or(0, |text| text.as_bytes().len() / STEP_BYTES))?;
-    match value {
-        Value::Nil => text.extend(b"null"),
-        value if value.is_null() => text.extend(b"null"),
-        Value::Boolean(value) => text.extend(value.to_string().bytes()),
-        Value::String(value) => quote(&value.as_bytes(), text),
-        Value::Table(table) => {
-            let rest = rest(table)?;
-            text.push(if matches!(rest, Rest::Items(_)) { b'[' } else { b'{' });
-            open.push(Open { table: table.clone(), rest });
-        }
-        other => match number_of(other) {
-            Some(number) if number.is_finite() => text.extend(number::text(number, 14).bytes()),
-            Some(_) => return Err("Cannot serialise number: must not be NaN or Inf".into()),
-            None => {
-                return Err(format!("Cannot serialise {}: type not supported", other.type_name()));
-            }
-        },
+/// Writes a value, or the beginning of a table. Fields that are written ahead of their turn count
+/// against `room_ahead`.
+fn write(
+    value: &Value,
+    text: &mut Vec<u8>,
+    open: &mut Vec<Open>,
+    room_ahead: &mut usize,
+) -> Result<(), String> {
+    let Value::Table(table) = value else { return write_plain(value, text) };
+    within_quota(1)?;
+    let rest = rest(table, room_ahead)?;
+    text.push(if matches!(rest, Rest::Items(_)) { b'[' } else { b'{' });
+    open.push(Open { table: table.clone(), rest });
+    Ok(())
+}
+
+/// Writes a value that is no table.
+fn write_plain(value: &Value, text: &mut Vec<u8>) -> Result<(), String> {
+    let string = value.as_string().map(LuaString::as_bytes);
+    within_quota(1 + string.as_ref().map_or(0, |string| string.len() / STEP_BYTES))?;
+    match (value, string, number_of(value)) {
+        (_, Some(string), _) => quote(&string, text),
+        (_, _, Some(number)) if number.is_finite() => text.extend(number::text(number, 14).bytes()),
+        (_, _, Some(_)) => return Err("Cannot serialise number: must not be NaN or Inf".into()),
+        (Value::Boolean(true), ..) => text.extend(b"true"),
+        (Value::Boolean(false), ..) => text.extend(b"false"),
+        _ if value.is_nil() || value.is_null() => text.extend(b"null"),
+        _ => return Err(format!("Cannot serialise {}: type not supported", value.type_name())),
     }
     Ok(())
 }
 
 /// The items of a table if all its keys are indexes, or else its fields.
-fn rest(table: &Table) -> Result<Rest, String> {
+fn rest(table: &Table, room_ahead: &mut usize) -> Result<Rest, String> {
     let (mut keys, mut highest, mut is_array) = (Vec::new(), 0, true);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, _) = pair.map_err(|error| text_of(&error))?;
-        within_quota(1 + key.as_string().map_or(0, |name| name.as_bytes().len() / STEP_BYTES))?;
+    let mut add = |key: Value, value: Value| {
+        let name = key.as_string().map(LuaString::as_bytes);
+        within_quota(1 + name.as_ref().map_or(0, |name| name.len() / STEP_BYTES))?;
         let number = number_of(&key);
         match number {
             Some(index) if index >= 1.0 && index.fract() == 0.0 => {
@@ -129,17 +144,34 @@ fn rest(table: &Table) -> Result<Rest, String> {
             }
             _ => is_array = false,
         }
-        keys.push(match (&key, number) {
-            (_, Some(number)) => Key::Number(number),
-            (Value::String(name), _) => Key::Text(name.as_bytes().to_vec()),
-            (other, _) => {
+        match (name, number) {
+            (_, Some(number)) => keys.push(Key::Number(number)),
+            (Some(name), _) if value.is_table() => keys.push(Key::Text(name.to_vec())),
+            (Some(name), _) => {
+                let last = keys.pop_if(|last| matches!(last, Key::Written(_)));
+                let mut text = match last {
+                    Some(Key::Written(text)) => text,
+                    _ => Vec::with_capacity(USUAL_BYTES),
+                };
+                let before = text.len();
+                text.extend((before > 0).then_some(b','));
+                quote(&name, &mut text);
+                text.push(b':');
+                write_plain(&value, &mut text)?;
+                *room_ahead = room_ahead.checked_sub(text.len() - before).ok_or(NO_MEMORY)?;
+                keys.push(Key::Written(text));
+            }
+            (None, None) => {
+                let kind = key.type_name();
                 return Err(format!(
-                    "Cannot serialise {}: table key must be a number or string",
-                    other.type_name()
+                    "Cannot serialise {kind}: table key must be a number or string"
                 ));
             }
-        });
-    }
+        }
+        Ok(())
+    };
+    let added = table.for_each(|key, value| add(key, value).map_err(Error::RuntimeError));
+    added.map_err(|error| text_of(&error))?;
     if !is_array || highest == 0 {
         return Ok(Rest::Fields(keys.into_iter()));
     }
@@ -151,7 +183,10 @@ fn rest(table: &Table) -> Result<Rest, String> {
 
 fn quote(value: &[u8], text: &mut Vec<u8>) {
     text.push(b'"');
-    for byte in value {
+    let is_plain = |byte: &&u8| !matches!(byte, b'"' | b'\\' | b'/' | 0..32 | 127);
+    let (plain, rest) = value.split_at(value.iter().take_while(is_plain).count());
+    text.extend_from_slice(plain);
+    for byte in rest {
         match byte {
             b'"' | b'\\' | b'/' => text.extend([b'\\', *byte]),
             8 => text.extend(b"\\b"),
@@ -175,6 +210,10 @@ fn quote(value: &[u8], text: &mut Vec<u8>) {
 /// The error message of cjson.
 pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
     within_quota(text.len() / STEP_BYTES)?;
+    creating(lua, GROWTH * text.len(), || read(lua, text))
+}
+
+fn read(lua: &Lua, text: &[u8]) -> Result<Value, String> {
     let mut tokens = Tokens { text, at: 0 };
     let mut open: Vec<(Table, Destination)> = Vec::new();
     let mut token = tokens.next(lua);
@@ -239,8 +278,7 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
                 }
                 (Destination::Index(_), Token::Mark(b']'))
                 | (Destination::Key(_), Token::Mark(b'}')) => {
-                    value = Value::Table(table.clone());
-                    open.pop();
+                    value = open.pop().map_or(Value::Nil, |(table, _)| Value::Table(table));
                 }
                 (Destination::Index(_), _) => return Err(expected("comma or array end", &token)),
                 (Destination::Key(_), _) => return Err(expected("comma or object end", &token)),
@@ -321,8 +359,10 @@ impl Tokens<'_> {
     /// A string, which begins here.
     fn string(&mut self, lua: &Lua) -> Lexeme {
         let start = self.at + 1;
-        let mut value = Vec::new();
-        self.at += 1;
+        // Most strings have no escape, and need no copy.
+        let plain = self.text[start..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\'));
+        self.at = start + plain.count();
+        let mut value = Cow::Borrowed(&self.text[start..self.at]);
         loop {
             let rest = &self.text[self.at..];
             let invalid = |why| Lexeme { at: self.at + 1, kind: Token::Invalid(why) };
@@ -333,7 +373,7 @@ impl Tokens<'_> {
                     let Some((char, length)) = escaped_char(rest) else {
                         return invalid("invalid unicode escape code");
                     };
-                    value.extend(char.encode_utf8(&mut [0; 4]).bytes());
+                    value.to_mut().extend(char.encode_utf8(&mut [0; 4]).bytes());
                     self.at += length;
                     continue;
                 }
@@ -351,7 +391,7 @@ impl Tokens<'_> {
                 }
                 [byte, ..] => (*byte, 1),
             };
-            value.push(byte);
+            value.to_mut().push(byte);
             self.at += length;
         }
         self.at += 1;

@@ -4,7 +4,7 @@ use mlua::{Lua, Table, Value};
 use rmp::{Marker, decode, encode};
 
 use super::{
-    limits::{NO_MEMORY, text_of, within_quota},
+    limits::{NO_MEMORY, creating, text_of, within_quota},
     number::number_of,
 };
 
@@ -95,7 +95,9 @@ fn write_table(
 /// # Errors
 /// The words of cmsgpack.
 pub(super) fn unpack(lua: &Lua, bytes: &mut &[u8]) -> Result<Value, String> {
-    read(lua, bytes, 0)
+    /// The most bytes in Lua for one byte: an empty table, in an array that grows.
+    const GROWTH: usize = 128;
+    creating(lua, GROWTH * bytes.len(), || read(lua, bytes, 0))
 }
 
 fn read(lua: &Lua, bytes: &mut &[u8], depth: usize) -> Result<Value, String> {

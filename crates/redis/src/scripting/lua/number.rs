@@ -10,18 +10,27 @@ pub(super) fn text(value: f64, digits: usize) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "inf" } else { "-inf" }.into();
     }
-    let scientific = format!("{value:.*e}", digits - 1);
+    // Zero may have a sign.
+    if value.fract() == 0.0 && value != 0.0 && value.abs() < 10_u64.pow(digits as u32) as f64 {
+        return itoa::Buffer::new().format(value as i64).into();
+    }
+    let scientific = format!("{:.*e}", digits - 1, value.abs());
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
-    let shorter = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
-    };
+    let sign = if value.is_sign_negative() { "-" } else { "" };
+    let mantissa = mantissa.trim_end_matches('0').trim_end_matches('.');
     if exponent < -4 || exponent >= digits as i32 {
-        let sign = if exponent < 0 { '-' } else { '+' };
-        return format!("{}e{sign}{:02}", shorter(mantissa), exponent.abs());
+        return format!("{sign}{mantissa}e{exponent:+03}");
     }
-    shorter(&format!("{value:.*}", (digits as i32 - 1 - exponent) as usize))
+    // The same digits, with the point moved.
+    let mut text = mantissa.replace('.', "");
+    match usize::try_from(exponent + 1) {
+        Ok(0) | Err(_) => text.insert_str(0, &"0.000"[..(1 - exponent) as usize]),
+        Ok(whole) if whole < text.len() => text.insert(whole, '.'),
+        Ok(whole) => text.extend(std::iter::repeat_n('0', whole - text.len())),
+    }
+    text.insert_str(0, sign);
+    text
 }
 
 /// The number at the beginning of a text, and its length. Also takes hexadecimal integers, `inf`
@@ -98,7 +107,12 @@ mod tests {
             (1e300, 17, "1.0000000000000001e+300"),
             (1.5e-7, 17, "1.4999999999999999e-07"),
             (-0.0, 17, "-0"),
+            (0.0, 14, "0"),
             (0.0001, 14, "0.0001"),
+            (-0.025, 14, "-0.025"),
+            (-120.5, 14, "-120.5"),
+            (99_999_999_999_999.0, 14, "99999999999999"),
+            (99_999_999_999_999.9, 14, "1e+14"),
             (9.999_999_999_999_999, 14, "10"),
             (f64::NEG_INFINITY, 17, "-inf"),
         ] {

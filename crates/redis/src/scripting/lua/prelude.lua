@@ -1,9 +1,8 @@
 -- What a script of a client sees, besides the standard library. Returns a function that runs a
 -- script, the tables that outlive a script, and a function that restores their fields.
 --
--- `larder` has the functions of the node. `call` runs a command, and is another one for each
--- script. `is_over` says whether the script must end. `rest` looks at the clock now, and then not
--- for a hundred instructions. `large` announces a large string.
+-- `larder` has the functions of the node. `is_over` says whether the script must end. `rest` looks
+-- at the clock now, and then not for a hundred instructions. `large` announces a large string.
 local larder = ...
 local is_over, search, text_of = larder.is_over, larder.search, larder.text_of
 local catch, error, raw_unpack = pcall, error, unpack
@@ -33,13 +32,23 @@ local function fail(text)
     error({err = 'ERR ' .. text})
 end
 
--- Returns the reply of a command, and whether it is an error.
-local function run(...)
-    local count = select('#', ...)
-    if count > 100 then
-        return larder.call(count, {...})
+-- Runs a command of the present script. Returns its reply, and whether that is an error.
+local run_command
+
+-- Makes `redis.call`, which `raises` errors, or `redis.pcall`.
+local function caller(raises)
+    return function(...)
+        local count, reply, is_error = select('#', ...)
+        if count > 100 then
+            reply, is_error = run_command(count, {...})
+        else
+            reply, is_error = run_command(count, ...)
+        end
+        if is_error and raises then
+            error(reply)
+        end
+        return reply
     end
-    return larder.call(count, ...)
 end
 
 -- A function that puts its only argument into a table.
@@ -54,16 +63,8 @@ local function wrap(field, change)
 end
 
 redis = {
-    call = function(...)
-        local reply, is_error = run(...)
-        if is_error then
-            error(reply)
-        end
-        return reply
-    end,
-    pcall = function(...)
-        return (run(...))
-    end,
+    call = caller(true),
+    pcall = caller(false),
     -- An error begins with a code. A single word is none.
     error_reply = wrap('err', function(text)
         text = sub(text, 1, 1) == '-' and sub(text, 2) or text
@@ -524,33 +525,13 @@ end
 
 -- Returns whether a script has succeeded, its result, and whether the prelude's own changes of the
 -- tables are undone.
-local function run_with(script, keys, arguments)
-    KEYS, ARGV = keys, arguments
+local function execute(script, call, keys, arguments)
+    run_command, KEYS, ARGV = call, keys, arguments
     local is_done, result = catch(script)
     -- The script may have given the globals a metatable.
     rawset(globals[1], 'KEYS', nil)
     rawset(globals[1], 'ARGV', nil)
     return is_done, result, defining == 0
-end
-
--- Runs a script with its keys and arguments. Each text from the node costs as much as some lines of
--- a script, so a few come as one text, with their lengths. Many come as two lists.
-local function execute(script, texts, keys, ...)
-    if type(texts) == 'table' then
-        return run_with(script, texts, keys)
-    end
-    local lengths, from = {...}, 1
-    local own_keys, own_arguments = {}, {}
-    for at = 1, #lengths do
-        local text = sub(texts, from, from + lengths[at] - 1)
-        from = from + lengths[at]
-        if at <= keys then
-            own_keys[at] = text
-        else
-            own_arguments[at - keys] = text
-        end
-    end
-    return run_with(script, own_keys, own_arguments)
 end
 
 return execute, globals, clean

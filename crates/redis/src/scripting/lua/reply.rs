@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
 use super::{
-    limits::{broken, late, within_quota},
+    limits::{FEW_BYTES, broken, creating, late, within_quota},
     number::number_of,
     state::State,
 };
@@ -19,10 +19,16 @@ const MAX_DEPTH: usize = 64;
 
 /// The value of a reply, in the version of the protocol that the script has chosen.
 pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Result<Value> {
+    /// An element takes at most so many times its memory in Lua, where it may be a table.
+    const GROWTH: usize = 8;
+    creating(lua, FEW_BYTES + GROWTH * reply.value_bytes(), || value_of(lua, reply, version))
+}
+
+fn value_of(lua: &Lua, reply: Reply, version: Version) -> mlua::Result<Value> {
     let bytes = if let Reply::Bulk(value) = &reply { value.len() } else { 0 };
     within_quota(1 + bytes / STEP_BYTES).map_err(Error::runtime)?;
     let is_three = version == Version::Three;
-    let value = |reply| from_reply(lua, reply, version);
+    let value = |reply| value_of(lua, reply, version);
     let table = |name: &str, value: Value| {
         let table = lua.create_table_with_capacity(0, 1)?;
         table.raw_set(name, value)?;
@@ -109,14 +115,18 @@ impl Returned {
 
     /// Tables may be at most `depth` deep.
     fn reply(&mut self, value: &Value, depth: usize) -> Result<Reply, Reply> {
-        self.spend(size_of::<Reply>() + value.as_string().map_or(0, |text| text.as_bytes().len()))?;
+        self.spend(size_of::<Reply>())?;
         Ok(match value {
             Value::Boolean(value) if self.version == Version::Three => Reply::Boolean(*value),
             Value::Boolean(true) => Reply::Integer(1),
             Value::Integer(number) => Reply::Integer(*number),
             // As in Redis, the fraction is lost.
             Value::Number(number) => Reply::Integer(*number as i64),
-            Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
+            Value::String(text) => {
+                let text = text.as_bytes();
+                self.spend(text.len())?;
+                Reply::Bulk(Bytes::copy_from_slice(&text))
+            }
             Value::Table(_) if depth == 0 => {
                 return Err(Reply::error("ERR reached lua stack limit"));
             }

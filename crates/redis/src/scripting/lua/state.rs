@@ -2,12 +2,15 @@
 //!
 //! A Lua hook runs a *checkpoint* at regular intervals: it collects garbage if memory gets short,
 //! and ends the script if the request's quota is exhausted.
+//!
+//! One instruction may copy or compare a whole string. So the interval of a script with large
+//! strings shrinks, until its instructions cannot handle more bytes than the script has free.
 
 use std::{
     ops::Deref,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -27,9 +30,9 @@ use crate::{
 
 /// The Lua instructions between two checkpoints.
 pub(super) const STEP: u32 = 100;
-/// The same once the script has a large string, because one instruction may then copy megabytes.
-const LARGE_STEP: u32 = 5;
-/// From this size on, strings shorten the interval between checkpoints.
+/// The shortest interval, for strings of megabytes.
+const LEAST_STEP: usize = 5;
+/// From this size on, strings may shorten the interval.
 const LARGE_BYTES: usize = 64 * 1024;
 
 /// What a running script shares with the functions that it calls.
@@ -42,8 +45,13 @@ pub(super) struct Shared {
     pub(super) is_running: AtomicBool,
     /// Whether the script must end, whatever it catches.
     pub(super) is_over: AtomicBool,
-    /// Whether checkpoints run at the shorter interval, `LARGE_STEP`.
-    has_large_strings: AtomicBool,
+    /// The instructions between two checkpoints.
+    interval: AtomicU32,
+    /// 0 until the script gets `LARGE_BYTES` of strings at once. From then on, how long a string
+    /// can be: the most bytes that the script has got at once, or allocated in one interval.
+    longest: AtomicUsize,
+    /// The memory at the last checkpoint.
+    checked_bytes: AtomicUsize,
     /// The memory that the last full collection has left.
     live_bytes: AtomicUsize,
     /// The size of the largest value above `MAX_VALUE_BYTES` that the script has received, or 0.
@@ -75,11 +83,8 @@ impl State {
         self.is_three.store(false, Relaxed);
         self.is_over.store(false, Relaxed);
         self.generator.seed(rand::random());
-        if self.has_large_strings.swap(false, Relaxed) {
-            self.set_checkpoints(lua, STEP)
-        } else {
-            Ok(())
-        }
+        self.longest.store(0, Relaxed);
+        if self.interval.load(Relaxed) == STEP { Ok(()) } else { self.set_checkpoints(lua, STEP) }
     }
 
     /// The value of `os.clock`.
@@ -104,10 +109,29 @@ impl State {
     pub(super) fn set_checkpoints(&self, lua: &Lua, instructions: u32) -> mlua::Result<()> {
         let state = self.clone();
         let hook = move |lua: &Lua, _: &Debug<'_>| {
+            if state.longest.load(Relaxed) > 0 {
+                let used = lua.used_memory();
+                let allocated = used.saturating_sub(state.checked_bytes.swap(used, Relaxed));
+                state.shorten_interval(lua, allocated, used)?;
+            }
             state.collect_for(lua, 0);
             state.check().map(|()| VmState::Continue)
         };
-        lua.set_hook(HookTriggers::new().every_nth_instruction(instructions), hook)
+        self.interval.store(instructions, Relaxed);
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), hook)
+    }
+
+    /// Fits the interval to a string of `bytes`, while the script has `used` bytes in all.
+    fn shorten_interval(&self, lua: &Lua, bytes: usize, used: usize) -> mlua::Result<()> {
+        let longest = self.longest.load(Relaxed).max(bytes);
+        self.longest.store(longest, Relaxed);
+        let fitting = (self.most_memory().saturating_sub(used) / longest).max(LEAST_STEP);
+        match u32::try_from(fitting) {
+            Ok(fitting) if fitting < self.interval.load(Relaxed) => {
+                self.set_checkpoints(lua, fitting)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Collects garbage if, with `bytes` more, the script would use over half of the memory that
@@ -141,13 +165,42 @@ impl State {
     /// interval between checkpoints if they are large.
     pub(super) fn prepare_for_strings(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
         self.collect_for(lua, bytes);
-        if bytes >= LARGE_BYTES && !self.has_large_strings.swap(true, Relaxed) {
-            self.set_checkpoints(lua, LARGE_STEP)?;
+        if bytes >= LARGE_BYTES {
+            let used = lua.used_memory().saturating_add(bytes);
+            self.checked_bytes.store(used, Relaxed);
+            self.shorten_interval(lua, bytes, used)?;
         }
         Ok(())
     }
 
     pub(super) fn version(&self) -> Version {
         if self.is_three.load(Relaxed) { Version::Three } else { Version::Two }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The interval after a script that was given a string of `bytes`.
+    fn interval_after(bytes: usize, script: &str) -> u32 {
+        let (lua, state) = (Lua::new(), State::default());
+        state.reset(&lua).unwrap();
+        state.prepare_for_strings(&lua, bytes).unwrap();
+        lua.load(script).call::<()>(lua.create_string(vec![b'x'; bytes]).unwrap()).unwrap();
+        let interval = state.interval.load(Relaxed);
+        state.reset(&lua).unwrap();
+        assert_eq!(state.interval.load(Relaxed), STEP);
+        interval
+    }
+
+    #[test]
+    fn the_interval_follows_the_longest_string() {
+        let counts = "local s = ... for n = 1, 1000 do end";
+        assert_eq!(interval_after(LARGE_BYTES, counts), STEP);
+        assert_eq!(interval_after(MAX_MEMORY / 16, counts), 14);
+        assert_eq!(interval_after(MAX_MEMORY / 4, counts), LEAST_STEP as u32);
+        let grows = "local s = ... for n = 1, 6 do s = s .. s end for n = 1, 1000 do end";
+        assert_eq!(interval_after(LARGE_BYTES, grows), LEAST_STEP as u32);
     }
 }
