@@ -98,6 +98,7 @@ pub use machine::level::{
     FEATURE_LEVEL, first_release, highest_level, min_serving_level, way_back,
 };
 pub use machine::membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
+pub use map::{PAGE_BYTES, PagedBytes};
 pub use operations::{
     Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, PUBLISH_LEVEL,
     Relocated, Relocation, STOPPING_LEVEL, StringPart, TableChange, Test, TouchCondition, Ttl,

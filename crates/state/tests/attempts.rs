@@ -60,7 +60,9 @@ fn values(
     txn: &mut OptimisticTxn,
     keys: &[Bytes],
 ) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
-    keys.iter().map(|key| txn.get(key).map(|found| (found.value, found.deadline))).collect()
+    keys.iter()
+        .map(|key| txn.get(key).map(|found| (found.value.into_bytes(), found.deadline)))
+        .collect()
 }
 
 proptest! {

@@ -200,7 +200,7 @@ fn of_claims() -> BoxedStrategy<Operation> {
 fn versioned() -> impl Strategy<Value = Versioned> {
     (prop::collection::vec(any::<u8>(), 0..20), any::<u64>(), prop::option::of(any::<i64>()))
         .prop_map(|(value, version, deadline)| Versioned {
-            value: value.into(),
+            value: Bytes::from(value).into(),
             version,
             value_type: ValueType::String,
             deadline: deadline.map(UnixMillis),

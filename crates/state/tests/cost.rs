@@ -1,6 +1,6 @@
 //! The cost of a command covers what applying it does.
 
-use larder_state::{Command, Cost, Machine, Operation};
+use larder_state::{Command, Cost, Machine, Operation, PAGE_BYTES};
 use proptest::prelude::*;
 
 use crate::support::{apply, apply_one, boot, machine_at, multi, set, timed_operation};
@@ -22,6 +22,8 @@ fn a_small_command_costs_as_much_as_the_value_that_it_copies() {
     let copy = Operation::Transfer { from: "a".into(), to: "b".into(), copies: true };
     assert!(cost(&machine, copy).growth >= LARGE);
     assert_eq!(cost(&machine, boot("0", 1, 1, 1)).work, usize::MAX);
+    apply_one(&mut machine, Operation::RaiseLevel(8));
+    assert!((PAGE_BYTES..2 * PAGE_BYTES).contains(&cost(&machine, overwrite()).work));
 }
 
 #[test]

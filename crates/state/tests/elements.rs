@@ -7,8 +7,8 @@ use bytes::Bytes;
 use larder_base::error::Rejection;
 use larder_state::{
     CollectionQuery, CollectionResult, Condition, Edit, Elements, End, Found, Machine, Operation,
-    Outcome, PACKED_LEVEL, Policy, Query, Score, ScoreRule, Span, Summary, Take, Ttl, Txn,
-    TxnOperation, ValueType, Wanted,
+    Outcome, PACKED_LEVEL, Policy, Query, Score, ScoreRule, Span, Take, Ttl, Txn, TxnOperation,
+    ValueType, Wanted,
 };
 use proptest::prelude::*;
 
@@ -409,7 +409,7 @@ fn stored(machine: &Machine, key: &Bytes) -> Option<Option<(ValueType, List)>> {
     let Found::Values { values, elements, .. } = machine.read(&query).found else { panic!() };
     let found = values[0].as_ref()?;
     let Some(elements) = elements.get(&0) else { return Some(None) };
-    let summary = Summary::decode(&found.value).unwrap();
+    let summary = found.summary().unwrap();
     assert_eq!((summary.value_type, summary.count), (found.value_type, elements.len() as u64));
     let mut list: List =
         elements.iter().map(|(one, score)| (Bytes::copy_from_slice(one), score)).collect();

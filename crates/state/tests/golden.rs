@@ -155,7 +155,7 @@ fn commands() -> Vec<(&'static str, Command)> {
 fn applied() -> Vec<(&'static str, Applied)> {
     let previous = |deadline: Option<i64>| {
         Some(Versioned {
-            value: Bytes::from_static(b"old"),
+            value: Bytes::from_static(b"old").into(),
             version: 3,
             value_type: ValueType::String,
             deadline: deadline.map(UnixMillis),
@@ -495,7 +495,7 @@ fn on_elements() -> Vec<(&'static str, Operation)> {
 fn further_outcomes() -> Vec<(&'static str, Outcome)> {
     let value = || {
         Some(Versioned {
-            value: Bytes::from_static(b"v"),
+            value: Bytes::from_static(b"v").into(),
             version: 3,
             value_type: ValueType::String,
             deadline: Some(UnixMillis(300)),
@@ -571,7 +571,7 @@ fn further_outcomes() -> Vec<(&'static str, Outcome)> {
         (
             "applied-got-list",
             Outcome::Got(value().map(|value| Versioned {
-                value: Bytes::copy_from_slice(summary.encode(&mut Summary::buffer())),
+                value: Bytes::copy_from_slice(summary.encode(&mut Summary::buffer())).into(),
                 value_type: ValueType::List,
                 ..value
             })),

@@ -136,7 +136,7 @@ proptest! {
                 prop_assert!(hash.is_empty());
                 continue;
             };
-            prop_assert_eq!(&unpacked(&found.value), &hash);
+            prop_assert_eq!(&unpacked(&found.value.contiguous()), &hash);
             let is_large = stored == ValueType::LargeHash;
             prop_assert!(is_large || found.value.len() <= MAX_PACKED_HASH_BYTES);
             let all = look(&mut one.clone(), ALL).elements;
@@ -187,7 +187,7 @@ fn a_hash_grows_beyond_one_value() {
     assert_eq!(edit(&mut machine, HashEdit::Delete(gone)), Outcome::HashEdited { result: 2990 });
     let (found, stored) = read(&machine).unwrap();
     assert_eq!((found.value_type, stored), (ValueType::Hash, ValueType::LargeHash));
-    assert_eq!(unpacked(&found.value)[9].0, "9");
+    assert_eq!(unpacked(&found.value.contiguous())[9].0, "9");
     machine.check_invariants();
 }
 

@@ -100,7 +100,7 @@ fn a_part_of_a_string_is_overwritten() {
     let values: Vec<_> = values.into_iter().flatten().collect();
     assert_eq!(values[0].value, "\0\0ab");
     assert_eq!(
-        (&values[1].value[..], values[1].deadline),
+        (&*values[1].value.contiguous(), values[1].deadline),
         (&b"012ab5cd"[..], Some(UnixMillis(10)))
     );
     let hash = HashEdit::Increment { field: "f".into(), delta: 1 };

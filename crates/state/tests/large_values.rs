@@ -30,7 +30,7 @@ fn text(bytes: usize) -> String {
 
 fn get(machine: &Machine, key: &'static str) -> Option<Bytes> {
     match machine.read(&Query::Get { keyspace: 0, keys: vec![key.into()] }).found {
-        Found::Values { mut values, .. } => values.remove(0).map(|found| found.value),
+        Found::Values { mut values, .. } => values.remove(0).map(|found| found.value.into_bytes()),
         other => panic!("{other:?}"),
     }
 }

@@ -27,6 +27,8 @@ mod meter;
 mod model;
 mod moves;
 mod packed;
+mod page_costs;
+mod pages;
 mod patches;
 mod read_sets;
 mod relocate;

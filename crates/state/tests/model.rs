@@ -95,7 +95,7 @@ struct Entry {
 impl Entry {
     fn versioned(&self) -> Versioned {
         Versioned {
-            value: self.value.clone(),
+            value: self.value.clone().into(),
             version: self.version,
             value_type: self.value_type,
             deadline: self.deadline.map(UnixMillis),
@@ -372,9 +372,10 @@ impl Model {
                     found if is_hash(found.as_ref()) => return Err(Rejection::WrongType),
                     None => (Some(initial), ttl_ms.map(|ms| self.clock + ms as i64)),
                     Some(entry) => {
-                        let number = std::str::from_utf8(&entry.value).ok().and_then(|text| {
-                            text.parse::<i64>().ok().filter(|number| number.to_string() == text)
-                        });
+                        let number =
+                            std::str::from_utf8(&entry.value.contiguous()).ok().and_then(|text| {
+                                text.parse::<i64>().ok().filter(|number| number.to_string() == text)
+                            });
                         (number, entry.deadline.map(|at| at.0))
                     }
                 };
@@ -437,7 +438,7 @@ impl Model {
                 }
                 let deadline = found.as_ref().and_then(|found| found.deadline).map(|at| at.0);
                 let mut fields: Vec<(Bytes, Bytes)> =
-                    Fields::new(&found.map(|found| found.value).unwrap_or_default())
+                    Fields::new(&found.map(|found| found.value.into_bytes()).unwrap_or_default())
                         .map(|field| (field.name.to_vec().into(), field.value.to_vec().into()))
                         .collect();
                 let before = fields.clone();
@@ -803,7 +804,10 @@ fn a_view_does_not_change() {
         (2, UnixMillis(10), 2, UnixMillis(10))
     );
     assert_eq!(everything(&view).len(), 2);
-    assert_eq!(view.get(b"a").map(|entry| entry.value), Some(Bytes::from_static(b"1")));
+    assert_eq!(
+        view.get(b"a").map(|entry| entry.value.into_bytes()),
+        Some(Bytes::from_static(b"1"))
+    );
     assert_eq!(view.get(b"c"), None);
 }
 

@@ -12,6 +12,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use crate::{
     elements, expiring_fields,
     golden::{assert_golden, is_written_and_read},
+    pages,
     support::{
         apply_commands, in_session, position, restore, sections, set, stamp, three_voters,
         timed_operation,
@@ -170,6 +171,20 @@ fn operation() -> impl Strategy<Value = Operation> {
         elements::operation(),
         expiring_fields::any_edit().prop_map(of_hash)
     ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(20))]
+    #[test]
+    fn large_strings_arrive_as_they_were(writes in prop::collection::vec(pages::write(), 1..12)) {
+        let mut shards = Shards::new();
+        (0..2).for_each(|shard| shards.done(shard, Operation::RaiseLevel(FEATURE_LEVEL)));
+        for writes in writes.chunks(4) {
+            shards.copy(50_000);
+            writes.iter().for_each(|write| drop(shards.write(0, write.clone())));
+        }
+        shards.finish(50_000);
+    }
 }
 
 proptest! {

@@ -25,7 +25,7 @@ fn thousands_of_bits_copy_their_bitmap_once() {
     for at in 0..7000 {
         script.attempt(|script| script.write(overwrite("a", at * 100))).unwrap();
         script.write(touch(TtlChange::Set(1000))).unwrap();
-        addresses.push(script.get(&"a".into()).unwrap().value.as_ptr());
+        addresses.push(script.get(&"a".into()).unwrap().value.read(0..1).as_ptr());
     }
     addresses.dedup();
     assert_eq!(addresses.len(), 1);

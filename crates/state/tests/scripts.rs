@@ -68,7 +68,7 @@ use larder_base::{error::Rejection, time::UnixMillis};
 use larder_state::{
     AccessHint, Applied, BootRecord, Command, Compare, Condition, ENTRY_OVERHEAD_BYTES,
     FEATURE_LEVEL, Fields, Found, HashEdit, KeyChange, LeaseKind, Machine, MemberNode, Membership,
-    Operation, Outcome, Policy, Position, Query, Range, Relation, SessionId, Stamp, Summary, Test,
+    Operation, Outcome, Policy, Position, Query, Range, Relation, SessionId, Stamp, Test,
     TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType, Versioned, WatchedRange,
     WriteNumber,
 };
@@ -278,7 +278,9 @@ fn changes(machine: &Machine, keyspace: u32, words: &str) -> String {
             Found::Compacted { oldest } => return format!("compacted to {oldest}"),
             other => return format!("{other:?}"),
         };
-    let value = |found: Option<Versioned>| found.map_or("-".into(), |found| text(&found.value));
+    let value = |found: Option<Versioned>| {
+        found.map_or("-".into(), |found| text(&found.value.contiguous()))
+    };
     let show = |change: &KeyChange| {
         let Position { revision, changes } = change.position();
         let (key, before, after) =
@@ -630,17 +632,17 @@ fn show_value(entry: Option<&Versioned>) -> String {
     entry.map_or("missing".into(), |entry| {
         let until = entry.deadline.map_or(String::new(), |deadline| format!("!{}", deadline.0));
         let value = match entry.value_type {
-            ValueType::String => text(&entry.value),
+            ValueType::String => text(&entry.value.contiguous()),
             ValueType::Set
             | ValueType::SortedSet
             | ValueType::List
             | ValueType::LargeHash
             | ValueType::Stream => {
-                let count = Summary::decode(&entry.value).map_or(0, |summary| summary.count);
+                let count = entry.summary().map_or(0, |summary| summary.count);
                 format!("{:?} of {count}", entry.value_type)
             }
             ValueType::Hash => join(
-                Fields::new(&entry.value)
+                Fields::new(&entry.value.contiguous())
                     .map(|field| format!("{}={}", text(field.name), text(field.value))),
                 ",",
             ),

@@ -18,7 +18,7 @@ fn machine() -> Machine {
 
 fn value(machine: &Machine, key: &'static str) -> Bytes {
     match machine.read(&Query::Get { keyspace: 0, keys: vec![key.into()] }).found {
-        Found::Values { mut values, .. } => values.remove(0).unwrap().value,
+        Found::Values { mut values, .. } => values.remove(0).unwrap().value.into_bytes(),
         other => panic!("{other:?}"),
     }
 }

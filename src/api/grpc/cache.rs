@@ -40,8 +40,8 @@ impl Api {
         let read: Read = request.convert()?;
         self.sample_read(&read.keyspace, &read.key);
         let GetResult { revision, clock, ttl_clock, found } = self.frontend.get(read, ctx).await?;
-        let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
-        large_values::check_read(response.value.len(), ctx).map(|()| response)
+        large_values::check_read(found.as_ref().map_or(0, |found| found.value.len()), ctx)?;
+        convert::get_response(self.header(revision, clock), found, ttl_clock)
     }
 
     pub(super) async fn set(

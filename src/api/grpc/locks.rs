@@ -46,8 +46,8 @@ impl Api {
         let filled = self.frontend.get_or_claim(read, fill, || self.stay_open(connection), ctx);
         let (GetResult { revision, clock, ttl_clock, found }, token) =
             self.until_stopped(filled).await?;
+        super::large_values::check_read(found.as_ref().map_or(0, |found| found.value.len()), ctx)?;
         let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
-        super::large_values::check_read(response.value.len(), ctx)?;
         Ok(pb::GetResponse { fill_token: token.unwrap_or(0), ..response })
     }
 

@@ -4,6 +4,10 @@
 //! encodes a message as a list of *pieces*. A piece is either encoded fields, or a value that
 //! shares its memory with the state. Each value follows the other fields of its message, which
 //! protobuf allows. Small pieces are joined into frames only while the response is sent.
+//!
+//! The generated messages have no field for a string of several pages, and joining the pages would
+//! copy them for each waiting response. So such a string travels in the two fields that otherwise
+//! exclude each other: see [`fields_of_string`]. Only this module may encode a response.
 
 use std::{any::Any, collections::VecDeque, mem::take};
 
@@ -17,6 +21,7 @@ use super::requests::PREFIX_BYTES;
 use crate::{
     admission::{ClientWait, ResponsePermit},
     proto::v1::{self as pb, batch_result, pipeline_response},
+    state::{PAGE_BYTES, PagedBytes},
 };
 
 /// A shorter value is copied at once, because its piece would take nearly as much memory.
@@ -24,17 +29,44 @@ const SHARED_BYTES: usize = 256;
 /// Pieces are joined to frames of up to this size.
 const FRAME_BYTES: usize = 32 * 1024;
 
-/// Appends a whole message with its prefix. `length` is its encoded length.
-pub(super) fn append(data: &mut BytesMut, message: &impl Message, length: usize) {
+/// A string as the fields `value` and `hash` of a `GetResponse` or an `Entry`. If it has several
+/// pages, `value` is the first, and the fields of `hash` are the others. That adds 8 bytes for each
+/// page to the message's `encoded_len`, but not to what is sent.
+pub(super) fn fields_of_string(string: PagedBytes) -> (Bytes, Option<pb::Hash>) {
+    let mut pages = match string.try_into_bytes() {
+        Ok(whole) => return (whole, None),
+        Err(paged) => paged.into_pages().into_iter(),
+    };
+    let first = pages.next().unwrap_or_default();
+    let fields = pages.map(|value| pb::HashField { name: Bytes::new(), value }).collect();
+    (first, Some(pb::Hash { fields }))
+}
+
+/// Whether a message with this `encoded_len` can contain a string of several pages.
+fn may_have_pages(length: usize) -> bool {
+    length > PAGE_BYTES
+}
+
+/// Appends a whole message with its prefix. `length` is its `encoded_len`.
+pub(super) fn append(data: &mut BytesMut, message: impl Message + 'static, length: usize) {
     data.reserve(PREFIX_BYTES + length);
+    if may_have_pages(length) {
+        let pieces = Encoder::pieces(BytesMut::new(), message);
+        return pieces.iter().for_each(|piece| data.put_slice(piece));
+    }
     put_prefix(data, length);
-    put_fields(data, message);
+    put_fields(data, &message);
 }
 
 /// Writes gRPC's message prefix: 0 for "not compressed", and the length.
 fn put_prefix(data: &mut BytesMut, length: usize) {
     data.put_u8(0);
     data.put_u32(length as u32);
+}
+
+fn begin_field(data: &mut BytesMut, number: u32, length: usize) {
+    encode_key(number, WireType::LengthDelimited, data);
+    encode_varint(length as u64, data);
 }
 
 fn put_fields(data: &mut BytesMut, message: &impl Message) {
@@ -55,31 +87,31 @@ impl MessageFrames {
     /// A message that follows the data in `before`. `length` is its encoded length.
     pub(super) fn new(
         before: BytesMut,
-        mut message: impl Message + 'static,
+        message: impl Message + 'static,
         length: usize,
         permits: Vec<ResponsePermit>,
         client_wait: ClientWait,
     ) -> Box<Self> {
-        let mut out = Encoder { done: Vec::new(), tail: before };
-        out.tail.reserve(PREFIX_BYTES + length.min(FRAME_BYTES));
-        put_prefix(&mut out.tail, length);
-        // The pieces of a shorter message would be joined to one frame.
-        if length <= FRAME_BYTES || !out.share_any(&mut message) {
-            out.tail.reserve(length);
-            put_fields(&mut out.tail, &message);
-        }
-        out.end_piece();
-        Box::new(Self { rest: out.done.into(), held: Some((permits, client_wait)) })
+        let rest = if may_have_pages(length) {
+            Encoder::pieces(before, message).into()
+        } else {
+            let mut data = before;
+            append(&mut data, message, length);
+            [data.freeze()].into()
+        };
+        Box::new(Self { rest, held: Some((permits, client_wait)) })
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Takes the next piece, or joins as many pieces as fit into `FRAME_BYTES`.
+    /// Takes the next piece, or joins as many pieces as fit into `FRAME_BYTES`. A page fills a
+    /// frame of HTTP/2 by itself, so joining others to it would gain nothing.
     pub(super) fn next_frame(&mut self) -> Bytes {
         let (mut count, mut bytes) = (0, 0);
-        while let Some(piece) = self.rest.get(count).filter(|one| bytes + one.len() <= FRAME_BYTES)
+        while (count, bytes) != (1, PAGE_BYTES)
+            && let Some(piece) = self.rest.get(count).filter(|one| bytes + one.len() <= FRAME_BYTES)
         {
             (count, bytes) = (count + 1, bytes + piece.len());
         }
@@ -106,6 +138,28 @@ struct Encoder {
 }
 
 impl Encoder {
+    /// The pieces of the data in `before`, and of a message with its prefix.
+    fn pieces(before: BytesMut, mut message: impl Message + 'static) -> Vec<Bytes> {
+        let mut out = Self { done: Vec::new(), tail: before };
+        out.measured(put_prefix, |out| {
+            if !out.share_any(&mut message) {
+                out.tail.reserve(message.encoded_len());
+                put_fields(&mut out.tail, &message);
+            }
+        });
+        out.done
+    }
+
+    /// Encodes `body`, and before it the `head` that has its length. Ends the piece.
+    fn measured(&mut self, head: impl FnOnce(&mut BytesMut, usize), body: impl FnOnce(&mut Self)) {
+        self.end_piece();
+        let first = self.done.len();
+        body(self);
+        self.end_piece();
+        head(&mut self.tail, self.done[first..].iter().map(Bytes::len).sum());
+        self.done.insert(first, self.tail.split().freeze());
+    }
+
     /// Encodes a message of a type that has values. Returns false for any other.
     fn share_any(&mut self, message: &mut dyn Any) -> bool {
         self.share::<pb::GetResponse>(message)
@@ -127,23 +181,23 @@ impl Encoder {
         }
     }
 
-    fn begin_field(&mut self, number: u32, length: usize) {
-        encode_key(number, WireType::LengthDelimited, &mut self.tail);
-        encode_varint(length as u64, &mut self.tail);
-    }
-
     /// Encodes `others`, a message without its value, and then the value as field `number`.
-    fn value(&mut self, others: &impl Message, number: u32, value: Bytes) {
+    /// `pages` are the rest of the value.
+    fn value(&mut self, others: &impl Message, number: u32, value: Bytes, pages: Option<pb::Hash>) {
         put_fields(&mut self.tail, others);
         if value.is_empty() {
             return;
         }
-        self.begin_field(number, value.len());
-        if value.len() < SHARED_BYTES {
-            return self.tail.put_slice(&value);
+        let pages = pages.unwrap_or_default().fields;
+        let length = value.len() + pages.iter().map(|page| page.value.len()).sum::<usize>();
+        begin_field(&mut self.tail, number, length);
+        if length < SHARED_BYTES {
+            self.tail.put_slice(&value);
+            return pages.iter().for_each(|page| self.tail.put_slice(&page.value));
         }
         self.end_piece();
         self.done.push(value);
+        self.done.extend(pages.into_iter().map(|page| page.value));
     }
 
     /// Encodes `others`, and then each of `messages` as field `number`.
@@ -155,8 +209,14 @@ impl Encoder {
     ) {
         put_fields(&mut self.tail, others);
         for message in messages {
-            self.begin_field(number, message.encoded_len());
-            message.put(self);
+            let length = message.encoded_len();
+            if may_have_pages(length) {
+                let head = |data: &mut _, length| begin_field(data, number, length);
+                self.measured(head, |out| message.put(out));
+            } else {
+                begin_field(&mut self.tail, number, length);
+                message.put(self);
+            }
         }
     }
 }
@@ -168,20 +228,22 @@ trait HasValues: Message {
 }
 
 macro_rules! has_values {
-    ($($message:ident.$field:ident = $number:literal: $how:ident;)+) => {$(
+    ($($message:ident.$field:ident = $number:literal $(and $pages:ident)?: $how:ident;)+) => {$(
         impl HasValues for pb::$message {
             fn put(mut self, out: &mut Encoder) {
                 let field = take(&mut self.$field);
-                out.$how(&self, $number, field);
+                $(let $pages = self.$pages.take_if(|_| !field.is_empty());)?
+                out.$how(&self, $number, field $(, $pages)?);
             }
         }
     )+};
 }
 
-// Each row: the field with the values, its number, and the method of `Encoder` that writes it.
+// Each row: the field with the values, its number, the field with further pages, and the method of
+// `Encoder` that writes them.
 has_values! {
-    GetResponse.value = 3: value;
-    Entry.value = 2: value;
+    GetResponse.value = 3 and hash: value;
+    Entry.value = 2 and hash: value;
     BatchResponse.results = 2: nested;
     TxnResponse.results = 3: nested;
     ScanResponse.entries = 2: nested;

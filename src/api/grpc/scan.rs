@@ -156,7 +156,7 @@ impl Chunks {
         let ScanEntry { key, value, value_type, version, deadline, elements, continues } = entry;
         let ttl_ms = convert::ttl_ms(deadline, self.ttl_clock);
         if value_type == ValueType::String {
-            let (hash, elements) = (None, None);
+            let ((value, hash), elements) = (super::pieces::fields_of_string(value), None);
             return Ok(pb::Entry { key, value, version, ttl_ms, hash, elements, continues });
         }
         let entry = pb::Entry { key, version, ttl_ms, ..Default::default() };

@@ -73,7 +73,7 @@ impl<A: Message + 'static, S: Stream<Item = Result<A, Status>>> Encoded<S> {
                         client_wait,
                     ));
                 }
-                Ok((length, message)) => pieces::append(&mut data, &message, length),
+                Ok((length, message)) => pieces::append(&mut data, message, length),
                 Err(status) => *phase = Phase::Trailers(status),
             }
         }

@@ -72,7 +72,7 @@ where
                 ))
             } else {
                 let mut data = BytesMut::new();
-                pieces::append(&mut data, &answer, length);
+                pieces::append(&mut data, answer, length);
                 Reply::Message(data.freeze())
             };
             (Code::Ok, response(reply))

@@ -321,7 +321,7 @@ impl WatchAnswers {
 
     fn entry(&self, key: Bytes, found: Versioned, clock: UnixMillis) -> pb::Entry {
         let Versioned { value, value_type, version, deadline } = found;
-        let value = if self.keys_only { Bytes::new() } else { value };
+        let value = if self.keys_only { Default::default() } else { value };
         let shown = (!value_type.has_elements()).then(|| convert::value_or_hash(value, value_type));
         let (value, hash) = shown.map(|shown| shown.unwrap_or_default()).unwrap_or_default();
         let ttl_ms = convert::ttl_ms(deadline, clock);

@@ -9,6 +9,7 @@ mod hashes;
 mod http;
 mod interference;
 mod keyspaces;
+mod large_strings;
 mod large_values;
 mod limits;
 mod long_reads;

@@ -43,7 +43,7 @@ fn point(header: Option<pb::ResponseHeader>) -> (u64, UnixMillis) {
 }
 
 fn versioned(value: Bytes, version: u64) -> Versioned {
-    Versioned { value, version, value_type: ValueType::String, deadline: None }
+    Versioned { value: value.into(), version, value_type: ValueType::String, deadline: None }
 }
 
 fn values(values: Vec<Option<Versioned>>) -> Found {

@@ -126,7 +126,7 @@ async fn get_many(
 
 fn versioned(value: &str, version: u64) -> Versioned {
     Versioned {
-        value: value.to_owned().into(),
+        value: Bytes::from(value.to_owned()).into(),
         version,
         value_type: ValueType::String,
         deadline: None,
@@ -243,9 +243,12 @@ async fn a_batch_is_independent_operations_in_order(cache: &dyn Cache, name: &st
     assert!(matches!(outcomes[3], Outcome::Deleted { existed: false, .. }), "{outcomes:?}");
     assert!(matches!(outcomes[4], Outcome::Set { previous: None, .. }), "{outcomes:?}");
     assert_eq!(outcomes.len(), 5);
-    assert_eq!(get(cache, &a, Consistency::Linearizable).await.map(|v| v.value), Some("42".into()));
     assert_eq!(
-        get(cache, &b, Consistency::Linearizable).await.map(|v| v.value),
+        get(cache, &a, Consistency::Linearizable).await.map(|v| v.value.into_bytes()),
+        Some("42".into())
+    );
+    assert_eq!(
+        get(cache, &b, Consistency::Linearizable).await.map(|v| v.value.into_bytes()),
         Some("end".into())
     );
 }
@@ -259,7 +262,7 @@ async fn many_keys_are_read_in_order_at_one_point(cache: &dyn Cache, name: &str)
         get_many(cache, keys.iter().rev().cloned().collect(), Consistency::Linearizable).await;
     assert_eq!(values.len(), keys.len());
     for (i, (key, found)) in keys.iter().rev().zip(values).enumerate() {
-        assert_eq!(found.map(|v| v.value), (i % 2 == 1).then(|| key.clone()));
+        assert_eq!(found.map(|v| v.value.into_bytes()), (i % 2 == 1).then(|| key.clone()));
     }
 }
 
@@ -290,7 +293,7 @@ async fn limits_hold_and_refuse(cache: &dyn Cache, name: &str) {
     let found = get(cache, &longest.clone().into(), Consistency::Linearizable)
         .await
         .expect("it was written");
-    assert_eq!((found.value, found.version), (largest, version(&written)));
+    assert_eq!((found.value.into_bytes(), found.version), (largest, version(&written)));
     write(cache, delete(longest.clone(), None)).await;
 
     let mut too_long = longest;

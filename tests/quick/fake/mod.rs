@@ -121,7 +121,7 @@ impl Cluster {
 
     /// The value of a key.
     pub(crate) fn value(&self, key: &str) -> Option<Bytes> {
-        self.entries().get(key.as_bytes()).map(|found| found.value)
+        self.entries().get(key.as_bytes()).map(|found| found.value.into_bytes())
     }
 
     /// Writes a key without a request.

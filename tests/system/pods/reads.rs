@@ -43,7 +43,7 @@ pub async fn counter(cache: &dyn Cache, consistency: Consistency, ctx: Ctx) -> R
     match cache.read(query, consistency, ctx).await?.found {
         Found::Values { values, .. } => Ok(values[0]
             .as_ref()
-            .map_or(0, |v| std::str::from_utf8(&v.value).unwrap().parse().unwrap())),
+            .map_or(0, |v| std::str::from_utf8(&v.value.contiguous()).unwrap().parse().unwrap())),
         other => panic!("{other:?}"),
     }
 }

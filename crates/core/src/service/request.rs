@@ -90,13 +90,18 @@ pub enum ValuePart {
 }
 
 impl ValuePart {
+    /// The most bytes that [`Self::of`] copies, if they are in several pages of a string.
+    pub(crate) fn copied_bytes(self, found: Option<&Versioned>) -> usize {
+        let Self::Bytes { start, end } = self else { return 0 };
+        found.map_or(0, |found| found.value.len().min(end as usize).saturating_sub(start as usize))
+    }
+
     /// The outcome of a read that has found this.
     pub fn of(self, found: Option<Versioned>) -> Outcome {
         match (self, found) {
             (Self::Bytes { start, end }, Some(found)) if found.value_type == ValueType::String => {
                 let length = found.value.len();
-                let end = length.min(end as usize);
-                let part = found.value.slice(end.min(start as usize)..end);
+                let part = found.value.slice(start as usize..end as usize).into_bytes();
                 let elements = vec![(part, Score::default())];
                 Outcome::Collection(CollectionResult {
                     numbers: vec![Some(length as i64)],
@@ -111,7 +116,7 @@ impl ValuePart {
 
 /// What was found, without its value. A collection keeps its summary, which has its type.
 pub(crate) fn head(found: Versioned) -> Versioned {
-    let value = if found.value_type.has_elements() { found.value } else { Bytes::new() };
+    let value = if found.value_type.has_elements() { found.value } else { Default::default() };
     Versioned { value, ..found }
 }
 

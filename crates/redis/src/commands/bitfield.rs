@@ -22,7 +22,7 @@ use crate::{
         errors::SYNTAX,
         reply::Reply,
     },
-    state::Event,
+    state::{Event, PagedBytes},
     values::operations::string,
 };
 
@@ -43,6 +43,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Reads integer fields of a bitmap",
     ),
 ];
+
+/// An unaligned field of 64 bits spans this many bytes.
+const FIELD_BYTES: usize = 9;
 
 /// The position and the type of a field.
 #[derive(Debug, Clone, Copy)]
@@ -148,11 +151,11 @@ type ChangedBytes = BTreeMap<usize, u8>;
 
 impl Subcommand {
     /// As [`Self::run`], on the value `old` with the `changed` bytes, to which it adds its own.
-    fn run_over(self, place: BitRange, old: &[u8], changed: &mut ChangedBytes) -> Reply {
+    fn run_over(self, place: BitRange, old: &PagedBytes, changed: &mut ChangedBytes) -> Reply {
         let start = place.first / 8;
-        let byte = |at| changed.get(&at).or(old.get(at)).copied().unwrap_or(0);
-        // An unaligned field of 64 bits spans 9 bytes.
-        let before: [u8; 9] = std::array::from_fn(|nth| byte(start + nth));
+        let stored = old.read(start..start + FIELD_BYTES);
+        let byte = |nth| changed.get(&(start + nth)).or(stored.get(nth)).copied().unwrap_or(0);
+        let before: [u8; FIELD_BYTES] = std::array::from_fn(byte);
         let mut after = before;
         let reply = self.run(BitRange { first: place.first % 8, ..place }, &mut after);
         changed.extend((start..).zip(after).filter(|(at, byte)| before[at - start] != *byte));
@@ -236,10 +239,8 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
         };
         let replies = quota::collect(steps.iter().map(run))?;
         txn.named(Event::SetBit, |txn| {
-            changed_runs(old, changed).into_iter().try_for_each(|(at, part)| {
-                let old = string(txn.get(&key)?)?.unwrap_or_default();
-                overwrite(txn, &key, old, at, &part.into()).map(drop)
-            })
+            let mut runs = changed_runs(old, changed).into_iter();
+            runs.try_for_each(|(at, part)| overwrite(txn, &key, at, &part.into()))
         })?;
         Ok(Reply::Array(replies))
     })
@@ -247,14 +248,14 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// Joins the changed bytes into runs, each with its offset. A run includes gaps of fewer than `GAP`
 /// unchanged bytes.
-fn changed_runs(old: Bytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
+fn changed_runs(old: PagedBytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
     const GAP: usize = 32;
     let mut changed_runs: Vec<(usize, Vec<u8>)> = Vec::new();
-    for (at, byte) in changed.into_iter().filter(|(at, byte)| old.get(*at) != Some(byte)) {
+    for (at, byte) in changed.into_iter().filter(|(at, byte)| old.get(*at) != Some(*byte)) {
         match changed_runs.last_mut() {
             Some((start, part)) if at < *start + part.len() + GAP => {
                 let gap = *start + part.len()..at;
-                part.extend(gap.map(|at| old.get(at).copied().unwrap_or(0)).chain([byte]));
+                part.extend(gap.map(|at| old.get(at).unwrap_or(0)).chain([byte]));
             }
             _ => changed_runs.push((at, vec![byte])),
         }
@@ -274,9 +275,11 @@ fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {
 fn plan_reads(key: &Bytes, steps: Vec<FieldAccess>) -> Result<Plan, Reply> {
     let start = steps.iter().map(|step| step.range.first / 8).min().unwrap_or(0);
     let end = steps.iter().map(|step| step.range.end()).max().unwrap_or(0);
-    Plan::read_bytes(key, start..end, move |bytes, _| {
-        let get =
-            |place: BitRange| BitRange { first: place.first - 8 * start, ..place }.get(&bytes);
+    Plan::examine_bytes(key, start..end, move |bytes, _| {
+        let get = |place: BitRange| {
+            let own = bytes.read(place.first / 8 - start..place.end() - start);
+            BitRange { first: place.first % 8, ..place }.get(&own)
+        };
         Reply::Array(steps.iter().map(|step| reply(get(step.range))).collect())
     })
 }

@@ -17,7 +17,7 @@ use crate::{
         reply::Reply,
     },
     service::CheckedTxn,
-    state::{Event, Operation, Ttl},
+    state::{Event, Operation, PagedBytes, Ttl},
     values::operations::{plain_set, string, write},
 };
 
@@ -84,14 +84,12 @@ fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
     let key = arguments[1].clone();
     Plan::optimistic([&arguments[1]], move |txn| {
         check_length(txn, byte + 1)?;
-        let found = string(txn.get(&key)?)?;
-        let exists = found.is_some();
-        let old = found.unwrap_or_default();
-        let before = old.get(byte).copied().unwrap_or(0);
+        let found = string(txn.get(&key)?)?.and_then(|found| found.get(byte));
+        let before = found.unwrap_or(0);
         let after = before & !(1 << shift) | u8::from(is_set) << shift;
-        if before != after || byte >= old.len() || !exists {
+        if found != Some(after) {
             let part = Bytes::copy_from_slice(&[after]);
-            txn.named(Event::SetBit, |txn| overwrite(txn, &key, old, byte, &part))?;
+            txn.named(Event::SetBit, |txn| overwrite(txn, &key, byte, &part))?;
         }
         Ok(Reply::Integer((before >> shift & 1).into()))
     })
@@ -100,7 +98,7 @@ fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
 fn getbit(arguments: &Arguments) -> Result<Plan, Reply> {
     let (byte, shift) = locate(&arguments[2])?;
     Plan::read_bytes(&arguments[1], byte..byte + 1, move |bytes, _| {
-        Reply::Integer(bytes.first().map_or(0, |byte| byte >> shift & 1).into())
+        Reply::Integer(bytes.get(0).map_or(0, |byte| byte >> shift & 1).into())
     })
 }
 
@@ -126,10 +124,10 @@ impl InclusiveRange {
         Ok(Self { first: integer(first)?, last: last?, in_bits })
     }
 
-    /// The bits of the part; `None` if the part is empty.
-    fn bits(self, value: &[u8]) -> Option<Range<usize>> {
+    /// The bits of the part in a value of `len` bytes; `None` if the part is empty.
+    fn bits(self, len: usize) -> Option<Range<usize>> {
         let unit = if self.in_bits { 1 } else { 8 };
-        let length = (value.len() * 8 / unit) as i64;
+        let length = (len * 8 / unit) as i64;
         if self.first < 0 && self.last < 0 && self.first > self.last {
             return None;
         }
@@ -137,6 +135,27 @@ impl InclusiveRange {
         let (first, last) = (locate(self.first), locate(self.last).min(length - 1));
         (first <= last).then(|| first as usize * unit..(last as usize + 1) * unit)
     }
+
+    /// Bytes that contain the part, whatever the value's length.
+    fn bytes(self) -> Range<usize> {
+        let byte = |at| usize::try_from(at).ok().map(|at| if self.in_bits { at / 8 } else { at });
+        byte(self.first).unwrap_or(0)..byte(self.last).map_or(usize::MAX, |last| last + 1)
+    }
+}
+
+/// Calls `visit` for each page that has some of these bits, until it returns a result. It gets the
+/// page's bytes, the offset of their first bit, and the wanted bits within them.
+fn visit_pages<T>(
+    value: &PagedBytes,
+    bits: Range<usize>,
+    mut visit: impl FnMut(&[u8], usize, Range<usize>) -> Option<T>,
+) -> Option<T> {
+    let mut end = bits.start / 8 * 8;
+    value.slice(bits.start / 8..bits.end.div_ceil(8)).chunks().find_map(|page| {
+        let start = end;
+        end += 8 * page.len();
+        visit(page, start, bits.start.saturating_sub(start)..bits.end.min(end) - start)
+    })
 }
 
 /// The mask of the bits of byte `at` that lie in the range `bits`.
@@ -179,9 +198,13 @@ fn bitcount(arguments: &Arguments) -> Result<Plan, Reply> {
         [_] => return Err(Reply::error(SYNTAX)),
         [first, rest @ ..] => InclusiveRange::parse(first, rest)?,
     };
-    Plan::read_string(&arguments[1], move |value| {
-        let value = value.unwrap_or_default();
-        let count = part.bits(&value).map_or(0, |bits| count_ones(&value, bits));
+    let skipped = part.bytes().start;
+    Plan::examine_bytes(&arguments[1], part.bytes(), move |bytes, len| {
+        let (Some(bits), mut count) = (part.bits(len), 0) else { return Reply::Integer(0) };
+        visit_pages(&bytes, bits.start - 8 * skipped..bits.end - 8 * skipped, |page, _, bits| {
+            count += count_ones(page, bits);
+            None::<()>
+        });
         Reply::Integer(count as i64)
     })
 }
@@ -199,8 +222,9 @@ fn bitpos(arguments: &Arguments) -> Result<Plan, Reply> {
     let has_end = arguments.len() > 4;
     Plan::read_string(&arguments[1], move |value| {
         let Some(value) = value else { return Reply::Integer(if wanted { -1 } else { 0 }) };
-        let Some(bits) = part.bits(&value) else { return Reply::Integer(-1) };
-        match find_bit(&value, bits, wanted) {
+        let Some(bits) = part.bits(value.len()) else { return Reply::Integer(-1) };
+        let find = |page: &[u8], start, bits| Some(start + find_bit(page, bits, wanted)?);
+        match visit_pages(&value, bits, find) {
             Some(bit) => bit.into(),
             // Without END, Redis treats the value as padded with zeros.
             None if !wanted && !has_end => (value.len() * 8).into(),
@@ -241,25 +265,31 @@ impl Combine {
         })
     }
 
-    /// Combines the bytes that the values have at one index. There is at least one value.
-    fn of(self, bytes: impl Iterator<Item = u8>) -> u8 {
-        let mut bytes = bytes;
-        let first = bytes.next().unwrap_or(0);
+    /// Combines the words that the values have at one index. There is at least one value.
+    fn of(self, mut words: impl Iterator<Item = u64>) -> u64 {
+        let first = words.next().unwrap_or(0);
         match self {
-            Self::And => bytes.fold(first, |all, byte| all & byte),
-            Self::Or => bytes.fold(first, |all, byte| all | byte),
-            Self::Xor => bytes.fold(first, |all, byte| all ^ byte),
+            Self::And => words.fold(first, |all, word| all & word),
+            Self::Or => words.fold(first, |all, word| all | word),
+            Self::Xor => words.fold(first, |all, word| all ^ word),
             Self::Not => !first,
-            Self::Diff => first & !bytes.fold(0, |all, byte| all | byte),
-            Self::Diff1 => !first & bytes.fold(0, |all, byte| all | byte),
-            Self::AndOr => first & bytes.fold(0, |all, byte| all | byte),
+            Self::Diff => first & !words.fold(0, |all, word| all | word),
+            Self::Diff1 => !first & words.fold(0, |all, word| all | word),
+            Self::AndOr => first & words.fold(0, |all, word| all | word),
             Self::One => {
-                let add = |(once, twice): (u8, u8), byte| (once | byte, twice | once & byte);
-                let (once, twice) = bytes.fold((first, 0), add);
+                let add = |(once, twice): (u64, u64), word| (once | word, twice | once & word);
+                let (once, twice) = words.fold((first, 0), add);
                 once & !twice
             }
         }
     }
+}
+
+/// The 8 bytes from `at` on. Those after the end are 0.
+fn word(bytes: &[u8], at: usize) -> u64 {
+    let rest = bytes.get(at..).unwrap_or_default();
+    let padded = || std::array::from_fn(|nth| rest.get(nth).copied().unwrap_or(0));
+    u64::from_ne_bytes(rest.first_chunk().copied().unwrap_or_else(padded))
 }
 
 fn bitop(arguments: &Arguments) -> Result<Plan, Reply> {
@@ -279,19 +309,24 @@ fn bitop(arguments: &Arguments) -> Result<Plan, Reply> {
         for key in &from {
             values.push(string(txn.get(key)?)?.unwrap_or_default());
         }
-        let length = values.iter().map(Bytes::len).max().unwrap_or(0);
+        let length = values.iter().map(PagedBytes::len).max().unwrap_or(0);
         if length == 0 {
             let key = to.clone();
             write(txn, Operation::Delete { key, if_version: None, return_previous: false })?;
             return Ok(Reply::Integer(0));
         }
-        let byte = |at| how.of(values.iter().map(|value| value.get(at).copied().unwrap_or(0)));
-        // The request's quota is charged for every 4 KiB of input, at one step for 64 bytes.
-        let (mut result, block) = (Vec::with_capacity(length), (4096 / values.len()).max(1));
+        // The request's quota is charged for every 4 KiB of input, at one step for 64 bytes. A
+        // power of two keeps each block within a page.
+        let block = (4096 / values.len()).next_power_of_two().max(8);
+        let mut result = Vec::with_capacity(length.next_multiple_of(8));
         for start in (0..length).step_by(block) {
             quota::step(block * values.len() / 64)?;
-            result.extend((start..length.min(start + block)).map(byte));
+            let blocks: Vec<_> = values.iter().map(|one| one.read(start..start + block)).collect();
+            for at in (0..block.min(length - start)).step_by(8) {
+                result.extend(how.of(blocks.iter().map(|one| word(one, at))).to_ne_bytes());
+            }
         }
+        result.truncate(length);
         write(txn, plain_set(&to, result.into(), Ttl::Never)?)?;
         Ok(length.into())
     })
@@ -305,7 +340,7 @@ mod tests {
     fn a_part_has_exactly_its_bits() {
         let value = [0xff; 4];
         let count = |first, last, in_bits| {
-            let bits = InclusiveRange { first, last, in_bits }.bits(&value);
+            let bits = InclusiveRange { first, last, in_bits }.bits(value.len());
             bits.map_or(0, |bits| count_ones(&value, bits) as u32)
         };
         for first in 0..32_i64 {
@@ -339,6 +374,6 @@ mod tests {
             |name: &[u8]| Combine::parse(name).unwrap().of([0b1100, 0b1010, 0b1001].into_iter());
         assert_eq!([of(b"and"), of(b"OR"), of(b"xor")], [0b1000, 0b1111, 0b1111]);
         assert_eq!([of(b"diff"), of(b"diff1"), of(b"andor")], [0b0100, 0b0011, 0b1000]);
-        assert_eq!([of(b"one"), of(b"not")], [0b0111, 0b1111_0011]);
+        assert_eq!([of(b"one"), of(b"not") & 0xff], [0b0111, 0b1111_0011]);
     }
 }

@@ -73,12 +73,15 @@ pub(super) fn read_whole_value(
 ) -> Result<Value, Reply> {
     let copied = Bytes::copy_from_slice;
     if !found.value_type.has_elements() {
+        // The pages of a string are joined.
+        quota::reserve(found.value.len())?;
+        let value = found.value.into_bytes();
         return Ok(match found.value_type {
             ValueType::Hash => {
-                let fields = Fields::new(&found.value);
+                let fields = Fields::new(&value);
                 Value::Hash(fields.map(|one| (copied(one.name), copied(one.value))).collect())
             }
-            _ => Value::String(found.value),
+            _ => Value::String(value),
         });
     }
     let Some(all) = txn.elements(key)? else { return Ok(Value::String(Bytes::new())) };

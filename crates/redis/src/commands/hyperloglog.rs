@@ -7,6 +7,8 @@
 //! A value has a header of 16 bytes: "HYLL", the encoding, 3 unused bytes, and a cached
 //! cardinality. The registers follow: *dense*, with 6 bits each, or *sparse*, run-length encoded.
 
+use std::{borrow::Cow, ops::Range};
+
 use bytes::Bytes;
 
 use super::strings::{overwrite, rewrite};
@@ -18,7 +20,7 @@ use crate::{
     },
     protocol::{arguments::Arguments, reply::Reply},
     service::CheckedTxn,
-    state::{Event, Ttl},
+    state::{Event, Ttl, Versioned},
     values::operations::{plain_set, string, write},
 };
 
@@ -88,7 +90,7 @@ fn murmur(data: &[u8]) -> u64 {
 }
 
 /// Raises register `at` of a dense value to `least`. Returns whether the register was lower.
-fn raise(value: &mut [u8], at: usize, least: u8) -> bool {
+fn raise(value: &mut Cow<'_, [u8]>, at: usize, least: u8) -> bool {
     let (byte, shift) = (HEAD_BYTES + at * REGISTER_BITS / 8, at * REGISTER_BITS % 8);
     // A register may span two bytes. No byte follows the last register.
     let next = value.get(byte + 1).copied().unwrap_or(0);
@@ -97,7 +99,7 @@ fn raise(value: &mut [u8], at: usize, least: u8) -> bool {
     if is_lower {
         two = two & !(63 << shift) | u16::from(least) << shift;
         let two = two.to_le_bytes();
-        value[byte..].iter_mut().zip(two).for_each(|(old, new)| *old = new);
+        value.to_mut()[byte..].iter_mut().zip(two).for_each(|(old, new)| *old = new);
     }
     is_lower
 }
@@ -109,43 +111,48 @@ fn is_dense(value: &[u8]) -> bool {
 
 /// Reads the registers of a value.
 fn decode(value: &[u8]) -> Result<Box<Registers>, Reply> {
-    let head = value.get(..HEAD_BYTES).filter(|head| head.starts_with(MAGIC));
-    let encoding = head.ok_or_else(|| Reply::error(NOT_A_HYPERLOGLOG))?[MAGIC.len()];
     let mut registers = Box::new([0; REGISTERS]);
-    let body = &value[HEAD_BYTES..];
-    match encoding {
-        DENSE if value.len() == DENSE_BYTES => {
-            for (four, bytes) in registers.as_chunks_mut::<4>().0.iter_mut().zip(body.as_chunks().0)
-            {
-                let [a, b, c] = bytes.map(u32::from);
-                let all = a | b << 8 | c << 16;
-                *four = [0, 6, 12, 18].map(|shift| (all >> shift & 63) as u8);
-            }
+    if is_dense(value) {
+        let body = value[HEAD_BYTES..].as_chunks().0;
+        for (four, bytes) in registers.as_chunks_mut::<4>().0.iter_mut().zip(body) {
+            let [a, b, c] = bytes.map(u32::from);
+            let all = a | b << 8 | c << 16;
+            *four = [0, 6, 12, 18].map(|shift| (all >> shift & 63) as u8);
         }
-        SPARSE => decode_sparse(body, &mut registers).ok_or_else(|| Reply::error(DAMAGED))?,
-        _ => return Err(Reply::error(NOT_A_HYPERLOGLOG)),
+    } else {
+        sparse_runs(value, |value, run| {
+            if value > 0 {
+                registers[run].fill(value);
+            }
+        })?;
     }
     Ok(registers)
 }
 
-/// Decodes sparse registers; `None` if they are corrupt. A run is `00llllll` or `01llllll llllllll`
-/// for zeros, or `1vvvvvll` for a value. Lengths and values are stored minus one.
-fn decode_sparse(mut body: &[u8], registers: &mut Registers) -> Option<()> {
+/// Calls `visit` with the value and the registers of each run of a value that is not dense. A run
+/// is `00llllll` or `01llllll llllllll` for zeros, or `1vvvvvll` for a value. Lengths and values
+/// are stored minus one.
+fn sparse_runs(value: &[u8], mut visit: impl FnMut(u8, Range<usize>)) -> Result<(), Reply> {
+    let is_sparse = value.starts_with(MAGIC) && value.get(MAGIC.len()) == Some(&SPARSE);
+    let body = value.get(HEAD_BYTES..).filter(|_| is_sparse);
+    let mut body = body.ok_or_else(|| Reply::error(NOT_A_HYPERLOGLOG))?.iter();
     let mut at = 0;
-    while let Some((first, rest)) = body.split_first() {
-        let (value, length);
-        (value, length, body) = match first >> 6 {
-            0 => (0, usize::from(first & 63) + 1, rest),
+    while let Some(first) = body.next() {
+        let (value, length) = match first >> 6 {
+            0 => (0, usize::from(first & 63) + 1),
             1 => {
-                let (second, rest) = rest.split_first()?;
-                (0, (usize::from(first & 63) << 8 | usize::from(*second)) + 1, rest)
+                let second = body.next().ok_or_else(|| Reply::error(DAMAGED))?;
+                (0, (usize::from(first & 63) << 8 | usize::from(*second)) + 1)
             }
-            _ => ((first >> 2 & 31) + 1, usize::from(first & 3) + 1, rest),
+            _ => ((first >> 2 & 31) + 1, usize::from(first & 3) + 1),
         };
-        registers.get_mut(at..at + length)?.fill(value);
+        if at + length > REGISTERS {
+            return Err(Reply::error(DAMAGED));
+        }
+        visit(value, at..at + length);
         at += length;
     }
-    (at == REGISTERS).then_some(())
+    if at == REGISTERS { Ok(()) } else { Err(Reply::error(DAMAGED)) }
 }
 
 /// Encodes the registers: sparse if they fit, and otherwise dense.
@@ -193,8 +200,6 @@ fn encode_sparse(mut value: Vec<u8>, registers: &Registers) -> Option<Vec<u8>> {
 /// The method is that of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
 /// sketches", 2017, section 4.
 fn estimate(registers: &Registers) -> u64 {
-    /// The limit of the factor for many registers: `1 / (2 ln 2)`.
-    const FACTOR: f64 = 0.721_347_520_444_481_7;
     // Four partial histograms of the registers, so that the CPU need not increment one counter
     // twice in a row.
     let mut parts = [[0_u32; 64]; 4];
@@ -208,8 +213,61 @@ fn estimate(registers: &Registers) -> u64 {
     for count in counts[1..=highest].iter().rev() {
         sum = 0.5 * (sum + f64::from(*count));
     }
-    sum += all * sigma(f64::from(counts[0]) / all);
-    (FACTOR * all * all / sum).round() as u64
+    estimate_of_sum(sum, counts[0])
+}
+
+/// The last step of [`estimate`]. `sum` adds 2^-value for each register that is not 0.
+fn estimate_of_sum(sum: f64, zeros: u32) -> u64 {
+    /// The limit of the factor for many registers: `1 / (2 ln 2)`.
+    const FACTOR: f64 = 0.721_347_520_444_481_7;
+    let all = REGISTERS as f64;
+    (FACTOR * all * all / (sum + all * sigma(f64::from(zeros) / all))).round() as u64
+}
+
+/// The lower bits of a sum of [`weight`]s count the registers that are 0.
+const ZEROS_BITS: u32 = INDEX_BITS + 1;
+/// The weight of a register that is too high to have one.
+const TOO_HIGH: u64 = 1 << 62;
+
+/// What a register adds to the sum of [`estimate_of_sum`], in fixed point.
+const fn weight(value: u8) -> u64 {
+    match value {
+        0 => 1,
+        1..=MAX_SPARSE_VALUE => 1 << (ZEROS_BITS + (MAX_SPARSE_VALUE - value) as u32),
+        _ => TOO_HIGH,
+    }
+}
+
+/// The weights of two dense registers, by their 12 bits.
+static PAIR_WEIGHTS: [u64; 4096] = {
+    let (mut weights, mut pair) = ([0; 4096], 0);
+    while pair < weights.len() {
+        weights[pair] = weight(pair as u8 & 63) + weight((pair >> 6) as u8);
+        pair += 1;
+    }
+    weights
+};
+
+/// The [`estimate`] of a value. Up to billions of elements all registers have a [`weight`]. Their
+/// sum is then exact in a float too, so it gives the same result without decoding the registers.
+fn count(value: &[u8]) -> Result<u64, Reply> {
+    let (mut sum, mut seen) = (0_u64, 0);
+    if is_dense(value) {
+        for &[a, b, c, d, e, f] in value[HEAD_BYTES..].as_chunks().0 {
+            let eight = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+            for pair in [0, 12, 24, 36].map(|shift| PAIR_WEIGHTS[(eight >> shift & 4095) as usize])
+            {
+                (sum, seen) = (sum.wrapping_add(pair), seen | pair);
+            }
+        }
+    } else {
+        sparse_runs(value, |value, run| sum += weight(value) * run.len() as u64)?;
+    }
+    if seen >= TOO_HIGH {
+        return Ok(estimate(&*decode(value)?));
+    }
+    let (others, zeros) = (sum >> ZEROS_BITS, sum % (1 << ZEROS_BITS));
+    Ok(estimate_of_sum(others as f64 / (1_u64 << MAX_SPARSE_VALUE) as f64, zeros as u32))
 }
 
 /// The function τ of Ertl's paper, which corrects for saturated registers.
@@ -246,27 +304,34 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
+/// The string of a key. Of one that is too long to be valid, only enough bytes to tell so.
+fn stored(found: Option<Versioned>) -> Result<Option<Bytes>, Reply> {
+    /// No sparse run of a register takes more than 2 bytes.
+    const MOST_BYTES: usize = HEAD_BYTES + 2 * REGISTERS;
+    Ok(string(found)?.map(|value| value.slice(0..MOST_BYTES + 1).into_bytes()))
+}
+
 /// The registers of a key; `None` if it is missing.
 fn read(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Option<Box<Registers>>, Reply> {
     // All registers are visited.
     quota::step(REGISTERS / 64)?;
-    string(txn.get(key)?)?.as_deref().map(decode).transpose()
+    stored(txn.get(key)?)?.as_deref().map(decode).transpose()
 }
 
 fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, elements) = (arguments[1].clone(), arguments[2..].to_vec());
     Plan::optimistic([&arguments[1]], move |txn| {
-        let old = string(txn.get(&key)?)?;
+        let old = stored(txn.get(&key)?)?;
         // A dense value is changed without decoding all registers.
         if let Some(old) = old.as_ref().filter(|old| is_dense(old)) {
-            let mut value = old.to_vec();
-            let raised = elements.iter().map(|element| register_and_value(element));
-            let raised = raised.filter(|(at, least)| raise(&mut value, *at, *least)).count();
-            if raised > 0 {
-                value[HEAD_BYTES - 1] |= OUTDATED;
-                txn.named(Event::PfAdd, |txn| rewrite(txn, &key, old, value))?;
+            let mut value = Cow::from(&old[..]);
+            for (at, least) in elements.iter().map(|element| register_and_value(element)) {
+                raise(&mut value, at, least);
             }
-            return Ok((raised > 0).into());
+            let Cow::Owned(mut value) = value else { return Ok(false.into()) };
+            value[HEAD_BYTES - 1] |= OUTDATED;
+            txn.named(Event::PfAdd, |txn| rewrite(txn, &key, old, value))?;
+            return Ok(true.into());
         }
         let mut registers = match &old {
             Some(old) => decode(old)?,
@@ -295,7 +360,7 @@ fn write_registers(
     let value = encode(registers);
     txn.named(Event::PfAdd, |txn| match old {
         // As in Redis, PFMERGE is a write even if no register changes.
-        Some(old) if *old == value => overwrite(txn, key, old.clone(), 0, &Bytes::new()).map(drop),
+        Some(old) if *old == value => overwrite(txn, key, 0, &Bytes::new()),
         Some(old) if old.len() == value.len() => rewrite(txn, key, old, value),
         _ => write(txn, plain_set(key, value.into(), Ttl::Keep)?),
     })
@@ -314,9 +379,9 @@ fn union(txn: &mut CheckedTxn<'_>, keys: &[Bytes]) -> Result<Box<Registers>, Rep
 
 fn pfcount(arguments: &Arguments) -> Result<Plan, Reply> {
     if let [_, key] = arguments {
-        return Plan::read_string(key, |value| match value.as_deref().map(decode).transpose() {
-            Ok(found) => Reply::Integer(found.map_or(0, |found| estimate(&found) as i64)),
-            Err(error) => error,
+        return Plan::read(key, |found, _| {
+            let count = stored(found).and_then(|value| value.as_deref().map_or(Ok(0), count));
+            count.map_or_else(|error| error, |count| Reply::Integer(count as i64))
         });
     }
     let keys = arguments[1..].to_vec();
@@ -327,7 +392,7 @@ fn pfmerge(arguments: &Arguments) -> Result<Plan, Reply> {
     let keys = arguments[1..].to_vec();
     Plan::optimistic([&arguments[1]], move |txn| {
         let all = union(txn, &keys)?;
-        let old = string(txn.get(&keys[0])?)?;
+        let old = stored(txn.get(&keys[0])?)?;
         write_registers(txn, &keys[0], old.as_ref(), &all)?;
         Ok(Reply::OK)
     })
@@ -348,18 +413,29 @@ mod tests {
                 let value = encode(&registers);
                 lengths.push(value.len());
                 assert_eq!(decode(&value).unwrap(), registers);
+                assert_eq!(count(&value), Ok(estimate(&registers)));
                 let error = estimate(&registers) as f64 / f64::from(number + 1) - 1.0;
                 assert!(error.abs() < 0.03, "{number}: {error}");
             }
         }
         assert!(lengths[0] < 30 && lengths.last() == Some(&DENSE_BYTES));
-        let mut value = encode(&registers);
+        let mut value = Cow::from(encode(&registers));
         for number in 100_000..110_000_u32 {
             let (at, least) = register_and_value(&number.to_le_bytes());
             assert_eq!(raise(&mut value, at, least), registers[at] < least);
             registers[at] = registers[at].max(least);
         }
         assert_eq!(decode(&value).unwrap(), registers);
+    }
+
+    #[test]
+    fn weights_give_the_estimate_of_the_registers() {
+        for (low, high) in (0..64).flat_map(|high| [0, 1, high].map(|low| (low, high))) {
+            for every in [1, 3, REGISTERS] {
+                let registers = std::array::from_fn(|at| if at % every == 0 { high } else { low });
+                assert_eq!(count(&encode(&registers)), Ok(estimate(&registers)), "{low} {high}");
+            }
+        }
     }
 
     #[test]

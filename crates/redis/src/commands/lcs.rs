@@ -1,7 +1,5 @@
 //! LCS: the longest common subsequence of two strings, by dynamic programming.
 
-use bytes::Bytes;
-
 use crate::{
     admission::quota,
     planning::{
@@ -13,6 +11,7 @@ use crate::{
         errors::SYNTAX,
         reply::Reply,
     },
+    state::PagedBytes,
     values::operations::string,
 };
 
@@ -64,7 +63,7 @@ fn lcs(arguments: &Arguments) -> Result<Plan, Reply> {
     }
     let keys = [arguments[1].clone(), arguments[2].clone()];
     Plan::optimistic([], move |txn| {
-        let mut texts = [Bytes::new(), Bytes::new()];
+        let mut texts = [PagedBytes::default(), PagedBytes::default()];
         for (text, key) in texts.iter_mut().zip(&keys) {
             let found = string(txn.get(key)?);
             let why = "ERR The specified keys must contain string values";
@@ -82,7 +81,7 @@ fn lcs(arguments: &Arguments) -> Result<Plan, Reply> {
         }
         quota::step(pairs / PAIRS_OF_STEP)?;
         quota::reserve(4 * pairs)?;
-        Ok(reply(one, other, options))
+        Ok(reply(&one.contiguous(), &other.contiguous(), options))
     })
 }
 

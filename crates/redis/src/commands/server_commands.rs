@@ -21,7 +21,7 @@ use crate::{
         reply::Reply,
     },
     session::client::Client,
-    state::{ENTRY_OVERHEAD_BYTES, Summary, ValueType, Versioned},
+    state::{ENTRY_OVERHEAD_BYTES, ValueType, Versioned},
     time::UnixMillis,
     values::{
         date::{clock, date_of},
@@ -235,11 +235,6 @@ fn acl(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     }
 }
 
-/// What is known of the elements of a value, if it has some.
-fn elements_of(found: &Versioned) -> Option<Summary> {
-    Summary::decode(&found.value).filter(|_| found.value_type.has_elements())
-}
-
 fn memory(arguments: &Arguments) -> Result<Plan, Reply> {
     match (subcommand(arguments).as_str(), &arguments[2..]) {
         ("usage", [key, options @ ..]) => {
@@ -255,7 +250,7 @@ fn memory(arguments: &Arguments) -> Result<Plan, Reply> {
             Plan::read(key, move |found, _| {
                 found.map_or(Reply::Null, |found| {
                     let (counted, saved) =
-                        elements_of(&found).map_or((0, 0), |all| (all.counted, all.saved()));
+                        found.summary().map_or((0, 0), |all| (all.counted, all.saved()));
                     (found.value.len() + counted as usize + fixed - saved as usize).into()
                 })
             })
@@ -271,7 +266,7 @@ fn object(arguments: &Arguments) -> Result<Plan, Reply> {
         "encoding" => |found| {
             /// The most elements that Redis packs.
             const PACKED: u64 = 128;
-            let is_packed = elements_of(found).is_none_or(|summary| summary.count <= PACKED);
+            let is_packed = found.summary().is_none_or(|summary| summary.count <= PACKED);
             Reply::bulk(match found.value.len() {
                 _ if found.value_type == ValueType::Stream => "stream",
                 _ if found.value_type != ValueType::String && is_packed => "listpack",
@@ -280,7 +275,7 @@ fn object(arguments: &Arguments) -> Result<Plan, Reply> {
                     "hashtable"
                 }
                 _ if found.value_type == ValueType::SortedSet => "skiplist",
-                _ if number(&found.value).is_some() => "int",
+                _ if number(&found.value.read(0..32)).is_some() => "int",
                 // Redis stores up to this many bytes beside the key's header.
                 ..=44 => "embstr",
                 _ => "raw",

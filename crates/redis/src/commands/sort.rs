@@ -66,7 +66,14 @@ impl Pattern {
     fn value(&self, txn: &mut CheckedTxn<'_>, element: &[u8]) -> Result<Option<Bytes>, Reply> {
         let key = Bytes::from([&self.before[..], element, &self.after[..]].concat());
         let found = txn.get(&key)?;
-        let Some(field) = &self.field else { return Ok(string(found).unwrap_or_default()) };
+        let Some(field) = &self.field else {
+            let Some(value) = string(found).unwrap_or_default() else { return Ok(None) };
+            return Ok(Some(
+                value
+                    .try_into_bytes()
+                    .or_else(|paged| quota::reserve(paged.len()).map(|()| paged.into_bytes()))?,
+            ));
+        };
         if !found.is_some_and(|found| found.value_type.seen() == ValueType::Hash) {
             return Ok(None);
         }

@@ -17,8 +17,8 @@ use crate::{
     },
     service::{CheckedTxn, ValuePart},
     state::{
-        Condition, Event, LARGEST_VALUE_BYTES, Operation, Outcome, TouchCondition, Ttl, TtlChange,
-        TxnOperation, ValueType, validate_value,
+        Condition, Event, LARGEST_VALUE_BYTES, Operation, Outcome, PagedBytes, TouchCondition, Ttl,
+        TtlChange, TxnOperation, ValueType, validate_value,
     },
     values::{
         decimal,
@@ -115,12 +115,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 fn get(arguments: &Arguments) -> Result<Plan, Reply> {
-    Plan::read_string(&arguments[1], Reply::value)
+    Plan::read_string(&arguments[1], Reply::string)
 }
 
 fn mget(arguments: &Arguments) -> Result<Plan, Reply> {
     // MGET returns nil for a key of another type.
-    let value = |found| Reply::value(string(found).unwrap_or_default());
+    let value = |found| Reply::string(string(found).unwrap_or_default());
     Plan::read_all(&arguments[1..], move |found, _| {
         Reply::Array(found.into_iter().map(value).collect())
     })
@@ -134,11 +134,11 @@ fn getrange(arguments: &Arguments) -> Result<Plan, Reply> {
     let (start, end) = (integer(&arguments[2])?, integer(&arguments[3])?);
     if start >= 0 && end >= 0 {
         let bytes = range(start, end, LARGEST_VALUE_BYTES);
-        return Plan::read_bytes(&arguments[1], bytes, |bytes, _| Reply::Bulk(bytes));
+        return Plan::read_bytes(&arguments[1], bytes, |bytes, _| Reply::string(Some(bytes)));
     }
     Plan::read_string(&arguments[1], move |value| {
         let value = value.unwrap_or_default();
-        Reply::Bulk(value.slice(range(start, end, value.len())))
+        Reply::string(Some(value.slice(range(start, end, value.len()))))
     })
 }
 
@@ -171,7 +171,7 @@ fn set(arguments: &Arguments) -> Result<Plan, Reply> {
     if plain && (options.condition == Condition::None || !returns_value) {
         return Plan::write(set, move |outcome| match outcome {
             Outcome::Set { previous, .. } if returns_value => {
-                Reply::value(previous.map(|previous| previous.value))
+                Reply::string(previous.map(|previous| previous.value))
             }
             Outcome::Set { .. } => Reply::OK,
             _ => Reply::Null,
@@ -190,7 +190,7 @@ fn set(arguments: &Arguments) -> Result<Plan, Reply> {
             write(txn, set.clone())?;
         }
         Ok(match holds {
-            _ if returns_value => Reply::value(value),
+            _ if returns_value => Reply::string(value),
             true => Reply::OK,
             false => Reply::Null,
         })
@@ -249,8 +249,8 @@ impl Expected {
         }
     }
 
-    fn holds(&self, value: Option<&Bytes>) -> bool {
-        (value == Some(&self.value)) == self.is_equal
+    fn holds(&self, value: Option<&PagedBytes>) -> bool {
+        value.is_some_and(|value| *value == self.value) == self.is_equal
     }
 }
 
@@ -370,7 +370,7 @@ fn increment(arguments: &Arguments, delta: i64) -> Result<Plan, Reply> {
 fn incrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, delta) = (arguments[1].clone(), arguments[2].clone());
     Plan::optimistic([&arguments[1]], move |txn| {
-        let before = string(txn.get(&key)?)?;
+        let before = string(txn.get(&key)?)?.map(PagedBytes::into_bytes);
         let sum = Bytes::from(decimal::sum(before.as_deref().unwrap_or(b"0"), &delta)?);
         txn.named(Event::IncrByFloat, |txn| write(txn, plain_set(&key, sum.clone(), Ttl::Keep)?))?;
         Ok(Reply::Bulk(sum))
@@ -380,9 +380,9 @@ fn incrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
 fn append(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, more) = (arguments[1].clone(), arguments[2].clone());
     Plan::optimistic([&arguments[1]], move |txn| {
-        let found = string(txn.get(&key)?)?.unwrap_or_default();
-        let end = found.len();
-        txn.named(Event::Append, |txn| overwrite(txn, &key, found, end, &more))
+        let end = string(txn.get(&key)?)?.map_or(0, |found| found.len());
+        txn.named(Event::Append, |txn| overwrite(txn, &key, end, &more))?;
+        Ok((end + more.len()).into())
     })
 }
 
@@ -391,22 +391,23 @@ fn setrange(arguments: &Arguments) -> Result<Plan, Reply> {
     let offset = usize::try_from(offset).map_err(|_| Reply::error("ERR offset is out of range"))?;
     let (key, part) = (arguments[1].clone(), arguments[3].clone());
     Plan::optimistic([&arguments[1]], move |txn| {
-        let found = string(txn.get(&key)?)?.unwrap_or_default();
+        let length = string(txn.get(&key)?)?.map_or(0, |found| found.len());
         if part.is_empty() {
-            return Ok(found.len().into());
+            return Ok(length.into());
         }
-        overwrite(txn, &key, found, offset, &part)
+        overwrite(txn, &key, offset, &part)?;
+        Ok(length.max(offset + part.len()).into())
     })
 }
 
-/// Writes a value with some bytes replaced. Zeros fill a gap. Replies with the new length.
+/// Writes a value with some bytes replaced. Zeros fill a gap. Drop the old value first, so
+/// that the transaction can change its pages in place.
 pub(crate) fn overwrite(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
-    old: Bytes,
     offset: usize,
     part: &Bytes,
-) -> Result<Reply, Reply> {
+) -> Result<(), Reply> {
     let end = offset.saturating_add(part.len());
     if end > LARGEST_VALUE_BYTES {
         return Err(Reply::Error(format!(
@@ -415,18 +416,14 @@ pub(crate) fn overwrite(
             txn.value_limit().bytes()
         )));
     }
-    let length = old.len().max(end);
-    // Without this reference, the transaction can change the value in place.
-    drop(old);
-    write(txn, Operation::Overwrite { key: key.clone(), at: offset as u64, part: part.clone() })?;
-    Ok(length.into())
+    write(txn, Operation::Overwrite { key: key.clone(), at: offset as u64, part: part.clone() })
 }
 
 /// Replaces a value by another one that is as long or longer. Only what differs enters the log.
 pub(crate) fn rewrite(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
-    old: &Bytes,
+    old: &[u8],
     new: Vec<u8>,
 ) -> Result<(), Reply> {
     /// The values are compared in blocks of this many bytes. Adjacent changed blocks form one
@@ -434,19 +431,20 @@ pub(crate) fn rewrite(
     const GAP: usize = 32;
     let new = Bytes::from(new);
     let mut parts: Vec<Range<usize>> = Vec::new();
-    for start in (0..new.len()).step_by(GAP) {
-        let block = start..new.len().min(start + GAP);
-        if old.get(block.clone()) != Some(&new[block.clone()]) {
+    let differs = |part: &Range<usize>| old.get(part.clone()) != Some(&new[part.clone()]);
+    let blocks = |all: Range<usize>, bytes| {
+        all.clone().step_by(bytes).map(move |start: usize| start..all.end.min(start + bytes))
+    };
+    // Most of the value is unchanged, and is skipped in larger blocks.
+    for large in blocks(0..new.len(), 16 * GAP).filter(differs) {
+        for block in blocks(large, GAP).filter(differs) {
             match parts.last_mut() {
-                Some(last) if last.end == start => last.end = block.end,
+                Some(last) if last.end == block.start => last.end = block.end,
                 _ => parts.push(block),
             }
         }
     }
-    let mut parts = parts.into_iter();
-    parts.try_for_each(|part| {
-        overwrite(txn, key, old.clone(), part.start, &new.slice(part)).map(drop)
-    })
+    parts.into_iter().try_for_each(|part| overwrite(txn, key, part.start, &new.slice(part)))
 }
 
 fn delex(arguments: &Arguments) -> Result<Plan, Reply> {
@@ -488,7 +486,7 @@ fn previous(outcome: Outcome) -> Reply {
         Outcome::Set { previous, .. }
         | Outcome::Deleted { previous, .. }
         | Outcome::Touched { value: previous, .. } => {
-            Reply::value(previous.map(|previous| previous.value))
+            Reply::string(previous.map(|previous| previous.value))
         }
         _ => Reply::Null,
     }

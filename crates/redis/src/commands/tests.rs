@@ -54,7 +54,7 @@ fn absolute_times_are_converted_and_times_to_live_are_not() {
 #[test]
 fn a_client_reads_the_date_back() {
     let found = Versioned {
-        value: Bytes::from_static(b"v"),
+        value: Bytes::from_static(b"v").into(),
         value_type: ValueType::String,
         version: 1,
         deadline: Some(UnixMillis(60_000)),

@@ -658,8 +658,10 @@ impl<'a> Wire<'a> {
         if self.output.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        while let Some(next) = self.output.next() {
-            let written = Pin::new(&mut *self.stream).poll_write(cx, next);
+        while let Some(written) = self.output.with_next(|next| match next {
+            [only] => Pin::new(&mut *self.stream).poll_write(cx, only),
+            parts => Pin::new(&mut *self.stream).poll_write_vectored(cx, parts),
+        }) {
             self.connection.record_write(&written);
             let written = ready!(written)?;
             if written == 0 {

@@ -19,7 +19,10 @@ use crate::{
     },
     service::{CheckedTxn, Completed, Published, ValuePart, outcomes::GetOutcome, read_too_large},
     session::caller::{Caller, ReadModifyWrite},
-    state::{LARGEST_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned, validate_key},
+    state::{
+        LARGEST_VALUE_BYTES, Operation, Outcome, PAGE_BYTES, PagedBytes, TxnOperation, Versioned,
+        validate_key,
+    },
     time::UnixMillis,
     values::operations::{Answer, Operations, Outcomes, next, next_typed, string},
 };
@@ -93,28 +96,37 @@ impl Plan {
     pub(crate) fn read_bytes(
         key: &Bytes,
         bytes: Range<usize>,
-        reply: impl FnOnce(Bytes, usize) -> Reply + Send + 'static,
+        reply: impl FnOnce(PagedBytes, usize) -> Reply + Send + 'static,
     ) -> Result<Self, Reply> {
         validate_key(key)?;
         let [start, end] = [bytes.start, bytes.end].map(|at| at.min(LARGEST_VALUE_BYTES) as u32);
         let part = ValuePart::Bytes { start, end };
         let plan = Self::operations(vec![TxnOperation::Get(key.clone())], move |outcomes| {
-            // The service may have returned the whole value. `part.of` cuts it to the form of a
-            // partial read: a collection result with the bytes and the length.
-            let outcome = match next(outcomes)?.0 {
-                Outcome::Got(found) => part.of(found),
-                result => result,
-            };
-            match outcome {
+            match next(outcomes)?.0 {
                 Outcome::Collection(mut result) => {
                     let (bytes, _) = result.elements.pop().unwrap_or_default();
-                    Ok(reply(bytes, result.first().unwrap_or(0) as usize))
+                    Ok(reply(bytes.into(), result.first().unwrap_or(0) as usize))
                 }
-                Outcome::Got(None) => Ok(reply(Bytes::new(), 0)),
+                // The service may return the whole value.
+                Outcome::Got(found) => {
+                    let whole = string(found)?.unwrap_or_default();
+                    Ok(reply(whole.slice(bytes), whole.len()))
+                }
                 _ => Err(Reply::error(WRONG_TYPE)),
             }
         });
         Ok(plan.needing(part))
+    }
+
+    /// As `read_bytes`, for a reply that does not contain the bytes. The service would copy a range
+    /// of many pages, so it is asked for the whole string then.
+    pub(crate) fn examine_bytes(
+        key: &Bytes,
+        bytes: Range<usize>,
+        reply: impl FnOnce(PagedBytes, usize) -> Reply + Send + 'static,
+    ) -> Result<Self, Reply> {
+        let (is_long, plan) = (bytes.len() > PAGE_BYTES, Self::read_bytes(key, bytes, reply)?);
+        Ok(if is_long { plan.needing(ValuePart::Whole) } else { plan })
     }
 
     /// Says that the reads need only a part of their values.
@@ -126,7 +138,7 @@ impl Plan {
     /// Reads a string. `reply` gets its value.
     pub(crate) fn read_string(
         key: &Bytes,
-        reply: impl FnOnce(Option<Bytes>) -> Reply + Send + 'static,
+        reply: impl FnOnce(Option<PagedBytes>) -> Reply + Send + 'static,
     ) -> Result<Self, Reply> {
         Self::read(key, |found, _| string(found).map_or_else(|error| error, reply))
     }

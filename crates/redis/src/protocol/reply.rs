@@ -1,13 +1,13 @@
 //! Replies, their encoding in RESP2 and RESP3, and a connection's buffer of unsent replies.
 //!
 //! [`Output`] keeps the encoded bytes as a queue of *parts*. Small values are copied into a shared
-//! part. A large value is a part of its own, so it needs no copy.
+//! part. A large value, or each of its pages, is a part of its own, so it needs no copy.
 
-use std::{collections::VecDeque, iter::repeat_n};
+use std::{collections::VecDeque, io::IoSlice, iter::repeat_n};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::{admission::quota, threshold};
+use crate::{admission::quota, state::PagedBytes, threshold};
 
 /// The most bytes of values in the reply to one command.
 pub(crate) const MAX_REPLY_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 64 * 1024;
@@ -19,11 +19,11 @@ threshold! {
     const PART_BYTES = 256 * 1024, at least 16;
     /// Values of at least this many bytes are not copied into the buffer of a reply.
     const LARGE_BYTES = 16 * 1024, at least 4;
-    /// The same once a part is full. Such values are copied only just before they are sent.
+    /// The same once a part is full.
     const DEFERRED_BYTES = 256, at least 2;
 }
-/// Short parts are joined to this size, so that each does not need a system call.
-const JOINED_BYTES: usize = 64 * 1024;
+/// The most parts that one system call sends.
+const SENT_PARTS: usize = 512;
 /// About what the protocol adds to each value.
 const FRAMING_BYTES: usize = 8;
 
@@ -46,6 +46,8 @@ pub(crate) enum Reply {
     Error(String),
     Integer(i64),
     Bulk(Bytes),
+    /// A bulk string of several pages: see [`Self::string`].
+    Paged(PagedBytes),
     /// No value.
     Null,
     /// No array, which is the same as no value in version 3.
@@ -76,6 +78,7 @@ impl Reply {
     pub(crate) fn longest_text(&self) -> usize {
         match self {
             Self::Bulk(text) | Self::Text(_, text) => text.len(),
+            Self::Paged(text) => text.len(),
             Self::Array(all) | Self::Set(all) | Self::Push(all) => {
                 all.iter().map(Self::longest_text).max().unwrap_or(0)
             }
@@ -117,7 +120,11 @@ impl Reply {
 
     /// The strings of an array. Any other reply is the error.
     pub(crate) fn into_words(self) -> Result<Vec<Bytes>, Self> {
-        let word = |part| if let Self::Bulk(word) = part { Some(word) } else { None };
+        let word = |part| match part {
+            Self::Bulk(word) => Some(word),
+            Self::Paged(word) => Some(word.into_bytes()),
+            _ => None,
+        };
         match self {
             Self::Array(parts) => Ok(parts.into_iter().filter_map(word).collect()),
             error => Err(error),
@@ -134,6 +141,7 @@ impl Reply {
         let of_part = |part: &Self| overhead + part.bytes_with(overhead);
         match self {
             Self::Bulk(value) | Self::Text(_, value) | Self::Encoded(value) => value.len(),
+            Self::Paged(value) => value.len(),
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
                 items.iter().map(of_part).sum()
             }
@@ -157,12 +165,18 @@ impl Reply {
         let bytes = self.encoded_bytes();
         quota::check_reply(|| bytes)?;
         // A single value is sent as it is.
-        quota::reserve(if matches!(self, Self::Bulk(_)) { 0 } else { bytes })?;
+        quota::reserve(if matches!(self, Self::Bulk(_) | Self::Paged(_)) { 0 } else { bytes })?;
         Ok(self)
     }
 
     pub(crate) fn value(found: Option<Bytes>) -> Self {
         found.map_or(Self::Null, Self::Bulk)
+    }
+
+    /// The same for a stored string, whose pages are sent without a copy.
+    pub(crate) fn string(found: Option<PagedBytes>) -> Self {
+        found
+            .map_or(Self::Null, |found| found.try_into_bytes().map_or_else(Self::Paged, Self::Bulk))
     }
 }
 
@@ -225,46 +239,33 @@ impl Output {
         self.parts.shrink_to(16);
     }
 
-    /// The bytes to send next.
-    pub(crate) fn next(&mut self) -> Option<&[u8]> {
-        if self.sent == 0 && self.parts.len() > 1 {
-            self.join_first_parts();
+    /// Calls `send` with the bytes to send next. `None` if there are none.
+    pub(crate) fn with_next<T>(&self, send: impl FnOnce(&[IoSlice<'_>]) -> T) -> Option<T> {
+        if self.parts.is_empty() {
+            return (!self.tail.is_empty()).then(|| send(&[IoSlice::new(&self.tail)]));
         }
-        match self.parts.front() {
-            Some((first, _)) => Some(&first[self.sent..]),
-            None => Some(&self.tail[..]).filter(|tail| !tail.is_empty()),
-        }
+        let parts = self.parts.iter().flat_map(|(part, times)| repeat_n(&part[..], *times));
+        let parts = parts.chain([&self.tail[..]]).take(SENT_PARTS);
+        let mut next: Vec<_> = parts.map(IoSlice::new).collect();
+        next[0].advance(self.sent);
+        Some(send(&next))
     }
 
-    fn join_first_parts(&mut self) {
-        let (mut count, mut bytes) = (0, 0);
-        while let Some((part, 1)) = self.parts.get(count)
-            && bytes + part.len() <= JOINED_BYTES
-        {
-            (count, bytes) = (count + 1, bytes + part.len());
-        }
-        if count > 1 {
-            let mut joined = BytesMut::with_capacity(bytes);
-            self.parts.drain(..count).for_each(|(part, _)| joined.put_slice(&part));
-            self.parts.push_front((joined.freeze(), 1));
-        }
-    }
-
-    /// Consumes the first `bytes` of what [`Self::next`] returned, because they were sent.
+    /// Consumes the first `bytes` of [the next ones](Self::with_next), because they were sent.
     pub(crate) fn advance(&mut self, bytes: usize) {
         self.needs_flush = true;
-        let Some((first, times)) = self.parts.front_mut() else { return self.tail.advance(bytes) };
         self.sent += bytes;
-        if self.sent < first.len() {
-            return;
+        while let Some((first, times)) = self.parts.front_mut() {
+            let Some(rest) = self.sent.checked_sub(first.len()) else { return };
+            (self.sent, *times) = (rest, *times - 1);
+            if *times == 0 {
+                self.bytes -= first.len();
+                self.parts.pop_front();
+            } else {
+                self.repeated -= first.len();
+            }
         }
-        (self.sent, *times) = (0, *times - 1);
-        if *times == 0 {
-            self.bytes -= first.len();
-            self.parts.pop_front();
-        } else {
-            self.repeated -= first.len();
-        }
+        self.tail.advance(std::mem::take(&mut self.sent));
     }
 
     /// Everything that was written. Nothing may have been sent.
@@ -316,6 +317,11 @@ impl Output {
             Reply::Error(text) => self.text(b'-', &text),
             Reply::Integer(number) => self.number(b':', number),
             Reply::Bulk(value) => self.bulk(value),
+            Reply::Paged(value) => {
+                self.number(b'$', value.len() as i64);
+                value.into_pages().into_iter().for_each(|page| self.put(page));
+                self.tail.put_slice(b"\r\n");
+            }
             Reply::Null | Reply::NullArray if is_three => self.tail.put_slice(b"_\r\n"),
             Reply::Null => self.tail.put_slice(b"$-1\r\n"),
             Reply::NullArray => self.tail.put_slice(b"*-1\r\n"),
@@ -411,19 +417,23 @@ mod tests {
         for left in [0, 1, 9000] {
             let mut output = Output::default();
             (0..1000).for_each(|_| output.write(Version::Two, Reply::bulk([b'x'; 200])));
-            let all = output.next().unwrap().to_vec();
+            let all = next(&output).unwrap();
             output.advance(all.len() - left);
             output.shrink(256);
-            assert_eq!(output.next().unwrap_or_default(), &all[all.len() - left..]);
+            assert_eq!(next(&output).unwrap_or_default(), &all[all.len() - left..]);
             output.advance(left);
             assert!(!output.tail.try_reclaim(2 * left + 257), "{left} bytes keep their buffer");
         }
     }
 
+    fn next(output: &Output) -> Option<Vec<u8>> {
+        output.with_next(|parts| parts.iter().map(|part| &**part).collect::<Vec<_>>().concat())
+    }
+
     /// Sends everything, a few bytes at a time.
     fn sent(output: &mut Output) -> String {
         let mut bytes = Vec::new();
-        while let Some(next) = output.next() {
+        while let Some(next) = next(output) {
             let next = next[..next.len().min(1000)].to_vec();
             output.advance(next.len());
             bytes.extend(next);

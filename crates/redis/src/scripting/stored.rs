@@ -95,7 +95,7 @@ pub(crate) async fn find(client: &Client, wanted: &str) -> Result<Option<Bytes>,
         found = KEYSPACE.get(client, wanted.as_bytes(), Consistency::Linearizable).await?;
     }
     // Others may write to the keyspace too.
-    Ok(found.map(|found| found.value).filter(|text| sha1(text) == wanted))
+    Ok(found.map(|found| found.value.into_bytes()).filter(|text| sha1(text) == wanted))
 }
 
 /// Refuses a script that is too large for the keyspace, however much memory is free.
@@ -123,8 +123,9 @@ pub(crate) async fn store(client: &Client, sha1: &str, text: &Bytes) -> Result<(
             return write_if(client, text, None, vec![set]).await.map(drop);
         }
         let found = KEYSPACE.get(client, &INDEX, Consistency::Linearizable).await?;
-        let (version, mut index) =
-            found.map(|found| (found.version, Index::decode(&found.value))).unwrap_or_default();
+        let (version, mut index) = found
+            .map(|found| (found.version, Index::decode(&found.value.into_bytes())))
+            .unwrap_or_default();
         let mut writes = vec![set.clone()];
         if !index.0.contains(&entry) {
             // The clients of this node change the index in turn, so that they do not conflict.

@@ -141,7 +141,7 @@ impl Catalog {
             let found =
                 if version == 0 { None } else { KEYSPACE.get(client, &key, consistency).await? };
             let (version, libraries) = found
-                .map(|found| (found.version, library::decode(&detached(found.value))))
+                .map(|found| (found.version, library::decode(&detached(found.value.into_bytes()))))
                 .unwrap_or_default();
             let value = Arc::new(StoredLibraries { key, version, libraries });
             cache.insert(Arc::clone(&value));

@@ -11,8 +11,8 @@ use crate::{
         wrong_outcome,
     },
     state::{
-        Compare, Condition, MAX_TXN_OPERATIONS, Operation, Outcome, Ttl, TxnOperation, ValueType,
-        Versioned, validate_key,
+        Compare, Condition, MAX_TXN_OPERATIONS, Operation, Outcome, PagedBytes, Ttl, TxnOperation,
+        ValueType, Versioned, validate_key,
     },
     time::UnixMillis,
 };
@@ -69,7 +69,7 @@ pub(crate) type Answer = Box<dyn FnOnce(Outcomes<'_>) -> Result<Reply, Reply> + 
 pub(crate) type Outcomes<'a> = &'a mut dyn Iterator<Item = Completed>;
 
 /// The value of a string that was read.
-pub(crate) fn string(found: Option<Versioned>) -> Result<Option<Bytes>, Reply> {
+pub(crate) fn string(found: Option<Versioned>) -> Result<Option<PagedBytes>, Reply> {
     match found {
         Some(found) if found.value_type != ValueType::String => Err(Reply::error(WRONG_TYPE)),
         found => Ok(found.map(|found| found.value)),

@@ -3,8 +3,6 @@
 //! The writes also update the state hash, the meter and the history of watches. Setting or deleting
 //! a key ends its fill lease, so that a client that is loading the key cannot overwrite the change.
 
-use std::borrow::Cow;
-
 use super::{Change, METERED_LEVEL, Pass, Shared};
 use crate::{
     Cause, Elements, MAX_VALUE_BYTES, ValueType,
@@ -35,7 +33,7 @@ impl Change<'_> {
     /// in a session has a low `answer_limit`, because the session stores its outcome.
     pub(crate) fn check_returned(&self, found: Option<&Record>) -> Result<(), Rejection> {
         check_type(ValueType::String, found)?;
-        let is_large = found.is_some_and(|found| found.value().len() > MAX_VALUE_BYTES);
+        let is_large = found.is_some_and(|found| found.value_len() > MAX_VALUE_BYTES);
         if is_large && self.answer_limit <= MAX_VALUE_BYTES {
             return Err(Rejection::AnswerTooLarge { limit: self.answer_limit as u64 });
         }
@@ -87,7 +85,9 @@ impl Change<'_> {
         self.claims.end_fill(self.id, key);
         let revision = self.take_revision();
         self.hash.set(key, value, value_type, deadline, revision);
-        self.replace(key, value.into(), value_type, deadline, revision);
+        self.meter.count_value(key, value.len());
+        let (before, after) = self.keyspace.put(key, value, value_type, revision, deadline);
+        self.note(Cause::Set, before, Some(after));
         Ok(revision)
     }
 
@@ -98,7 +98,7 @@ impl Change<'_> {
         let (revision, deadline) = (self.take_revision(), source.deadline().map(UnixMillis));
         match self.feature_level {
             METERED_LEVEL.. => self.hash.shared(key, source, revision),
-            _ => self.hash.set(key, source.value(), source.value_type(), deadline, revision),
+            _ => self.hash.set(key, &source.value(), source.value_type(), deadline, revision),
         }
         let (before, after) = self.keyspace.put_shared(key, source, tree, revision);
         self.meter.forget(source.key());
@@ -115,21 +115,6 @@ impl Change<'_> {
         self.meter.count_value(current.key(), after.inline_bytes());
         self.note(Cause::Touched, Some(current.clone()), Some(after));
     }
-
-    /// Stores a value at `revision`, and updates the meter and the history. The caller makes room,
-    /// takes the revision and updates the state hash.
-    pub(crate) fn replace(
-        &mut self,
-        key: &[u8],
-        value: Cow<'_, [u8]>,
-        value_type: ValueType,
-        deadline: Option<UnixMillis>,
-        revision: u64,
-    ) {
-        self.meter.count_value(key, value.len());
-        let (before, after) = self.keyspace.put(key, value, value_type, revision, deadline);
-        self.note(Cause::Set, before, Some(after));
-    }
 }
 
 /// Fails with `WrongType` if the key exists with another type. Both forms of a hash count as
@@ -138,6 +123,13 @@ pub(crate) fn check_type(expected: ValueType, current: Option<&Record>) -> Resul
     match current {
         Some(record) if record.value_type().seen() != expected => Err(Rejection::WrongType),
         _ => Ok(()),
+    }
+}
+
+impl Record {
+    /// The value as [a number](parse_number). Reads only the beginning of a large one.
+    pub(crate) fn number(&self) -> Option<i64> {
+        parse_number(&self.read(0..MAX_NUMBER_BYTES + 1))
     }
 }
 

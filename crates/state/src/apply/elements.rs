@@ -178,7 +178,7 @@ fn rebuilt_bytes(before: Option<&Record>, after: &Record, summary: &Summary) -> 
         return after.inline_bytes();
     }
     let unpacked = before.map_or(0, |before| match before.value_type() {
-        ValueType::Hash => Fields::new(before.value()).count(),
+        ValueType::Hash => Fields::new(&before.value()).count(),
         _ => before.summary().map_or(0, |packed| packed.count as usize),
     });
     summary.bytes().unwrap_or(0) as usize + unpacked * ELEMENT_BYTES

@@ -83,7 +83,7 @@ impl<'a> Forecast<'a> {
     pub(super) fn add(&mut self, operation: &'a TxnOperation, found: Option<&Record>) {
         let size = found.map_or(0, |found| match found.summary() {
             Some(summary) => summary.counted,
-            None => found.value().len() as u64,
+            None => found.value_len() as u64,
         });
         match operation {
             TxnOperation::Get(key) => self.answer(key, size),
@@ -173,13 +173,13 @@ impl<'a> Forecast<'a> {
         let Some(found) = found else { return };
         match found.summary() {
             Some(summary) => self.rebuilt += (2 * summary.counted).min(UNPACKED_BYTES),
-            None => self.create_hash(found.value()),
+            None => self.create_hash(found.value_len()),
         }
     }
 
     /// Adds the metered bytes of a packed hash, which may become a tree.
-    pub(crate) fn create_hash(&mut self, packed: &[u8]) {
-        self.create(packed.len() * (1 + ELEMENT_BYTES / LEAST_FIELD_BYTES as usize));
+    pub(crate) fn create_hash(&mut self, packed_bytes: usize) {
+        self.create(packed_bytes * (1 + ELEMENT_BYTES / LEAST_FIELD_BYTES as usize));
     }
 
     /// Adds `times` copies of a stored value of `size` bytes.

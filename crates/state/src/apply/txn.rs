@@ -195,7 +195,9 @@ impl Change<'_> {
             }
             Test::Value(relation, value) => {
                 let record = record.filter(|record| record.summary().is_none());
-                record.is_some_and(|record| relates(*relation, record.value(), &value[..]))
+                // One more byte than the given value has decides the order.
+                let stored = record.map(|record| record.read(0..value.len() + 1));
+                stored.is_some_and(|stored| relates(*relation, &*stored, &value[..]))
             }
             Test::Fields(fields) => self.has_fields(record, fields),
             Test::Locked(token) => self.holds_lock(&compare.key, *token),
@@ -250,11 +252,11 @@ impl Change<'_> {
             return false;
         }
         let elements = record.and_then(|record| self.keyspace.tree(record));
-        let packed = record.filter(|_| elements.is_none()).map_or(&b""[..], Record::value);
+        let packed = record.filter(|_| elements.is_none()).map(Record::value).unwrap_or_default();
         fields.iter().all(|(name, value)| {
             let found = match elements {
                 Some(elements) => elements.field(name),
-                None => find(packed, name),
+                None => find(&packed, name),
             };
             found == value.as_deref()
         })

@@ -145,9 +145,11 @@ pub fn key_parts(keyspace: u32, view: View, date_ahead_ms: i64) -> impl Iterator
                 }
                 None => part.push(kind),
             }
-            let value = packed.as_ref().map_or(&whole.value, |(packed, _)| packed);
+            let value = packed.map_or(whole.value, |(packed, _)| packed.into());
             put_bytes(&mut part, entry.key());
-            put_bytes(&mut part, value);
+            put_varint(&mut part, value.len() as u64);
+            part.reserve(value.len());
+            value.chunks().for_each(|chunk| part.extend_from_slice(chunk));
             // A key with many elements counts once.
             keys += u32::from(next.is_none());
             bytes += (entry.key().len() + value.len()) as u64;

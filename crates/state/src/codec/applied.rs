@@ -447,7 +447,7 @@ fn put_previous(out: &mut Writer, previous: Option<&Versioned>) {
         if let Some(deadline) = deadline {
             out.signed(deadline.0);
         }
-        out.bytes(value);
+        out.paged(value);
     }
 }
 
@@ -466,7 +466,7 @@ fn get_previous(reader: &mut Reader, outcome_flags: u8) -> Result<Option<Version
         IS_COLLECTION => collection_type(reader, value.first().copied().unwrap_or(0))?,
         both => return Err(reader.unknown("flags", both.into())),
     };
-    Ok(Some(Versioned { value, value_type, version, deadline }))
+    Ok(Some(Versioned { value: value.into(), value_type, version, deadline }))
 }
 
 fn flag(set: bool, flag: u8) -> u8 {

@@ -55,7 +55,7 @@ fn put_value(out: &mut Writer, record: &Record, fields: Option<&Elements>, keys_
     let Some(fields) = fields else {
         out.u8(record.value_type() as u8);
         let is_left_out = keys_only && record.summary().is_none();
-        return out.bytes(if is_left_out { b"" } else { record.value() });
+        return if is_left_out { out.bytes(b"") } else { out.value_of(record) };
     };
     match fields.pack_hash() {
         Some(packed) => {

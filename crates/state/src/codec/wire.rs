@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::{PAGE_BYTES, PagedBytes, map::Record};
+
 /// Why bytes could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -132,6 +134,21 @@ impl Writer {
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         self.varint(bytes.len() as u64);
         self.raw(bytes);
+    }
+
+    /// As [`Self::bytes`].
+    pub(crate) fn paged(&mut self, bytes: &PagedBytes) {
+        self.varint(bytes.len() as u64);
+        self.0.reserve(bytes.len());
+        bytes.chunks().for_each(|chunk| self.raw(chunk));
+    }
+
+    /// As [`Self::bytes`], with the value of a record.
+    pub(crate) fn value_of(&mut self, record: &Record) {
+        match record.value_len() {
+            ..=PAGE_BYTES => self.bytes(&record.value()),
+            _ => self.paged(&record.to_paged()),
+        }
     }
 
     /// The same for bytes in two parts. The buffer grows at most once.

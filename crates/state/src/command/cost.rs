@@ -115,6 +115,8 @@ struct StoredSize<'a> {
     counted: usize,
     elements: usize,
     tree: Option<&'a Elements>,
+    /// Whether the meter counts only the changed pages of the value.
+    is_paged: bool,
 }
 
 /// The most elements that earlier operations add to each key. Keys share a few counters.
@@ -135,13 +137,14 @@ impl Machine {
         let value = match record.value_type() {
             // A Get packs the fields into one value.
             ValueType::LargeHash => counted.min(MAX_VALUE_BYTES),
-            _ => record.value().len(),
+            _ => record.value_len(),
         };
         let elements = match record.value_type() {
             ValueType::Hash => value.div_ceil(PACKED_BYTES),
             _ => record.summary().map_or(0, |all| all.count as usize),
         };
-        StoredSize { value, counted, elements, tree: keyspace.tree(record) }
+        let (tree, is_paged) = (keyspace.tree(record), record.counts_pages(self.feature_level));
+        StoredSize { value, counted, elements, tree, is_paged }
     }
 }
 
@@ -210,11 +213,15 @@ impl<'a> Estimate<'a> {
             }
             Operation::Overwrite { key, .. } | Operation::Patch { key, .. } => {
                 self.add_on_keys(operation, 0);
-                let (old, end) =
-                    ((self.stored)(key).value, operation.longest().value.min(LARGEST_VALUE_BYTES));
+                let StoredSize { value: old, is_paged, .. } = (self.stored)(key);
+                let end = operation.longest().value.min(LARGEST_VALUE_BYTES);
                 self.longest = self.longest.max(old).max(end);
                 self.cost.growth += end.saturating_sub(old);
-                self.add_metered(self.longest);
+                self.add_metered(if is_paged {
+                    operation.changed_bytes(old)
+                } else {
+                    self.longest
+                });
             }
             Operation::Publish(messages) => {
                 self.add_base_cost(operation.payload_bytes(), messages.len());

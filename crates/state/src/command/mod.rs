@@ -266,7 +266,7 @@ impl ValueType {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versioned {
     /// The value.
-    pub value: Bytes,
+    pub value: crate::PagedBytes,
     /// The value's type.
     pub value_type: ValueType,
     /// The revision at which the value changed last.
@@ -276,13 +276,18 @@ pub struct Versioned {
 }
 
 impl Versioned {
+    /// What is known of the elements of a collection; `None` for a string or a packed hash.
+    pub fn summary(&self) -> Option<crate::Summary> {
+        self.value_type.has_elements().then(|| crate::Summary::decode(&self.value.contiguous()))?
+    }
+
     /// The same value. A large hash is packed again from its fields if they have at most 1 MiB.
     /// They lose their deadlines.
     #[must_use]
     pub fn whole(self, elements: Option<&Elements>) -> Self {
         let fields = elements.filter(|_| self.value_type == ValueType::LargeHash);
         match fields.and_then(Elements::pack_hash) {
-            Some(value) => Self { value, value_type: ValueType::Hash, ..self },
+            Some(value) => Self { value: value.into(), value_type: ValueType::Hash, ..self },
             None => self,
         }
     }

@@ -72,7 +72,7 @@ impl Versioned {
     /// of a hash.
     pub fn memory_bytes(&self) -> usize {
         let fields = match self.value_type {
-            ValueType::Hash => Fields::new(&self.value).count(),
+            ValueType::Hash => Fields::new(&self.value.contiguous()).count(),
             _ => 0,
         };
         self.value.len() + fields * FIELD_BYTES

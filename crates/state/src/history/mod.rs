@@ -11,7 +11,8 @@
 //! 1. Positions ascend. All changes after [`History::floor`] are here, except those of dropped
 //!    keyspaces.
 //! 2. The new record of a change is the old one of the key's next change, or the present one. So
-//!    only old records take memory of their own, and only they are counted.
+//!    only old records take memory of their own, and only they are counted. They count whole even
+//!    if they share pages, because a snapshot has each of them whole.
 //! 3. After an entry, `bytes` is at most the limit: see
 //!    [`Machine::history_limit`](super::Machine::history_limit).
 //! 4. Within an entry, changes that will be beyond that limit keep no values: see
@@ -163,10 +164,10 @@ impl KeyChange {
         !self.is_stub && self.payload() > LARGE_BYTES + 2 * self.key().len()
     }
 
-    /// Whether the old and the new record share their value.
-    fn keeps_value(&self) -> bool {
+    /// The bytes of the old value whose memory the new record shares.
+    fn shared_bytes(&self) -> u64 {
         let both = self.before.as_ref().zip(self.after.as_ref());
-        both.is_some_and(|(before, after)| before.shares_value_with(after))
+        both.map_or(0, |(before, after)| before.shared_bytes(after) as u64)
     }
 
     pub(super) fn counted(&self) -> u64 {
@@ -269,7 +270,7 @@ pub(super) struct History {
     trimmed: TrimmedKeys,
     /// An upper bound of the limit at the end of the current entry; `None` if it is unknown.
     most: Option<u64>,
-    /// The counted bytes of large changes that were added above that limit, since the last
+    /// The memory of large changes that were added above that limit, since the last
     /// [`Self::shed`] or trim.
     excess: u64,
 }
@@ -352,8 +353,8 @@ impl History {
         let at = Position { revision, changes: same.map_or(0, |last| last.at.changes) + 1 };
         let change = KeyChange { after, partition, ..KeyChange::new(at, keyspace, cause, before) };
         let most = self.most.unwrap_or(MAX_HISTORY_BYTES);
-        if self.bytes > most && change.is_large() && !change.keeps_value() {
-            self.excess += change.counted();
+        if self.bytes > most && change.is_large() {
+            self.excess += change.counted() - change.shared_bytes();
         }
         self.push(change);
         if self.excess > most.max(LEAST_SHED_BYTES) / 4 {

@@ -12,7 +12,7 @@ use crate::{Garbage, Machine, ValueType, machine::garbage::Dismantle};
 const SLICE_BYTES: usize = 256 * 1024;
 /// Each visited allocation counts this many extra bytes towards the slice.
 const STEP_BYTES: usize = 1024;
-/// A record larger than this many pages of the allocator has pages of its own, and is not moved.
+/// An allocation of more than this many pages of the allocator shares none, and is not moved.
 const MAX_SHARED_PAGES: usize = 4;
 
 /// The cursor of a pass. A pass visits each keyspace, each of its partitions, and their keys in the
@@ -124,11 +124,12 @@ impl Trees {
             }
             (pass.order, pass.place) = (record.order() + 1, 0);
             // Watches recognize the latest change of a large hash by the address of its record.
-            let bytes = record.requested_bytes();
             let is_shared =
                 record.value_type() == ValueType::LargeHash || record.version() >= pass.in_history;
-            if bytes <= MAX_SHARED_PAGES * pass.page_bytes && !is_shared {
-                moved.add(self.replace(record.reallocated(), 0), bytes);
+            if !is_shared
+                && let Some((new, bytes)) = record.reallocated(MAX_SHARED_PAGES * pass.page_bytes)
+            {
+                moved.add(self.replace(new, 0), bytes);
             } else {
                 moved.steps += 1;
             }

@@ -47,7 +47,7 @@ use self::{
 };
 use super::{
     AccessHint, Elements, Garbage, PartitionSet, Policy, Summary, ValueType, Versioned,
-    map::{Record, RecordMap},
+    map::{Pages, Record, RecordMap},
     partition,
 };
 use crate::{
@@ -513,15 +513,24 @@ impl Keyspace {
     pub(super) fn put(
         &mut self,
         key: &[u8],
-        value: Cow<'_, [u8]>,
+        value: &[u8],
         value_type: ValueType,
         version: u64,
         deadline: Option<UnixMillis>,
     ) -> (Option<Record>, Record) {
         let deadline = deadline.map(|at| at.0);
-        self.put_record(key, |order| {
-            Record::of_value(key, value, value_type, version, deadline, order)
-        })
+        self.put_record(key, |order| Record::new(key, value, value_type, version, deadline, order))
+    }
+
+    /// Like `put`, with the pages of a string.
+    pub(super) fn put_pages(
+        &mut self,
+        key: &[u8],
+        value: Pages,
+        version: u64,
+        deadline: Option<i64>,
+    ) -> (Option<Record>, Record) {
+        self.put_record(key, |order| Record::of_pages(key, value, version, deadline, order))
     }
 
     /// Like `put`, with the value, the deadline and the [tree](Self::tree) of another key.
@@ -612,21 +621,15 @@ impl Keyspace {
         new
     }
 
-    /// Edits a string, in place if nothing else has it. Only for the copy of an optimistic
-    /// transaction, which needs no history.
-    pub(super) fn edit_string(
-        &mut self,
-        key: &[u8],
-        version: u64,
-        edit: impl FnOnce(&mut Vec<u8>),
-    ) {
+    /// Edits a string, in place where nothing else has its pages. Only for the copy of an
+    /// optimistic transaction, which needs no history.
+    pub(super) fn edit_string(&mut self, key: &[u8], version: u64, edit: impl FnOnce(&mut Pages)) {
         self.edit(self.place_of(key), |trees| {
             let Some((old, mark, _)) = trees.remove(key) else { return };
-            let (deadline, order, mut value) = (old.deadline(), old.order(), old.into_value());
+            let (deadline, order, mut value) = (old.deadline(), old.order(), old.to_pages());
+            drop(old);
             edit(&mut value);
-            let new =
-                Record::of_value(key, value.into(), ValueType::String, version, deadline, order);
-            trees.insert_new(new, mark);
+            trees.insert_new(Record::of_pages(key, value, version, deadline, order), mark);
         });
     }
 
@@ -673,7 +676,7 @@ pub(super) fn is_live(record: &Record, clock: UnixMillis) -> bool {
 /// A record in the form of outcomes and answers.
 pub(super) fn versioned(record: &Record) -> Versioned {
     Versioned {
-        value: record.to_bytes(),
+        value: record.to_paged(),
         value_type: record.value_type(),
         version: record.version(),
         deadline: record.deadline().map(UnixMillis),

@@ -51,7 +51,8 @@ fn hide_fields(value: &mut Option<Versioned>, fields: &mut Elements, clock: Unix
         (overdue, _) if overdue == fields.len() => *value = None,
         (overdue, Some(hash)) => {
             fields.remove_soonest(overdue);
-            hash.value = Bytes::copy_from_slice(fields.summary().encode(&mut Summary::buffer()));
+            hash.value =
+                Bytes::copy_from_slice(fields.summary().encode(&mut Summary::buffer())).into();
         }
     }
     value.is_some()

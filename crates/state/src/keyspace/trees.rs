@@ -218,9 +218,7 @@ impl Trees {
         let expires = record.deadline().is_some();
         self.count_usage(&record, Usage::add);
         self.count_usage(old, Usage::subtract);
-        let is_value_kept = old.shares_value_with(&record);
-        self.released +=
-            Keyspace::counted(if is_value_kept { old.key().len() } else { old.own_bytes() });
+        self.released += Keyspace::counted(old.own_bytes() - old.shared_bytes(&record));
         if expires && old.deadline() == record.deadline() {
             self.deadlines.replace(old, record.clone());
         } else {

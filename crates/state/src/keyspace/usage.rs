@@ -35,7 +35,7 @@ impl Usage {
         let tree = summary.filter(|_| record.has_tree());
         let expires = record.deadline().is_some();
         let allocated = allocated(record.key(), record.requested_bytes(), expires, tree);
-        Self { allocated, ..Self::counted(record.key().len() + record.value().len(), summary) }
+        Self { allocated, ..Self::counted(record.key().len() + record.value_len(), summary) }
     }
 
     /// Only the counted bytes of a key. Its name and its record's value have `own` bytes.

@@ -295,11 +295,11 @@ impl<'a> ViewEntry<'a> {
 
     /// Length of the value in bytes.
     pub fn value_len(&self) -> usize {
-        self.0.value().len()
+        self.0.value_len()
     }
 
-    /// The value, as the state keeps it.
-    pub fn value(&self) -> &'a [u8] {
+    /// The value. A string of several pages is copied.
+    pub fn value(&self) -> Cow<'a, [u8]> {
         self.0.value()
     }
 

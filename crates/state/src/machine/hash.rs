@@ -107,7 +107,7 @@ impl EntryHash {
         self.bytes(key);
         self.bytes(source.key());
         self.number(source.version());
-        self.number(source.value().len() as u64);
+        self.number(source.value_len() as u64);
     }
 
     pub(crate) fn retimed(&mut self, key: &[u8], deadline: Option<UnixMillis>, revision: u64) {

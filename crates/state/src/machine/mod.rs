@@ -387,7 +387,7 @@ impl Machine {
     /// The length of a key's string or packed hash. Other keys have at most a few bytes.
     pub fn value_len(&self, keyspace: u32, key: &[u8]) -> usize {
         let found = self.visible(keyspace).and_then(|keyspace| keyspace.get(key));
-        found.map_or(0, |record| record.value().len())
+        found.map_or(0, |record| record.value_len())
     }
 
     /// A keyspace that this shard has, or an unused database.

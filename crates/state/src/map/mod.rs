@@ -7,6 +7,7 @@
 //! - [`OrderQueue`]: records by age, each with a mark of two bits, for eviction.
 //!
 //! - [`Sequence`]: items by position, for the elements of collections.
+//! - [`Pages`]: the bytes of a large string. Its readers get [`PagedBytes`].
 //!
 //! The first three are the same B+tree ([`tree`]) with different leaves. Freezing clones one
 //! pointer. Later changes copy only those nodes on the path from the root to the leaf that a frozen
@@ -22,6 +23,8 @@
 
 mod deadlines;
 mod orders;
+mod paged_bytes;
+mod pages;
 mod record;
 mod records;
 mod separators;
@@ -34,11 +37,13 @@ mod tree;
 pub(crate) use self::{
     deadlines::DeadlineIndex,
     orders::{Marks, OrderQueue},
+    pages::{Pages, changed_bytes},
     record::Record,
     records::{RecordMap, Records},
     sequence::{Item, Sequence, Stretch, Sum},
     shared::pairs,
 };
+pub use self::{paged_bytes::PagedBytes, pages::PAGE_BYTES};
 
 /// The most records in a leaf and children in an inner node. Larger nodes cost more to copy after a
 /// freeze; smaller ones need more memory and depth. This module's tests use small nodes to get deep

@@ -5,17 +5,21 @@
 //! that is 152 bytes, which the allocator rounds up to 160. The elements of a small collection
 //! follow its summary.
 //!
-//! A value of some kilobytes or more is [shared](is_shared): it has an allocation of its own, so a
-//! record with another key, deadline or version does not copy it.
+//! A value of some kilobytes or more is [shared](is_shared): it is stored apart, so a record with
+//! another key, deadline or version does not copy it. A shared string is divided into [`Pages`].
 //!
-//! The overhead of that allocation is not counted towards the max memory, because counting it would
-//! evict keys at an upgrade. It comes from the node's reserve of memory.
+//! The overhead of those allocations is not counted towards the max memory, because counting it
+//! would evict keys at an upgrade. It comes from the node's reserve of memory.
 
-use std::{borrow::Cow, fmt, num::NonZeroU64};
+use std::{borrow::Cow, fmt, num::NonZeroU64, ops::Range};
 
 use bytes::Bytes;
-use triomphe::{Arc, ThinArc};
+use triomphe::ThinArc;
 
+use super::{
+    PAGE_BYTES, PagedBytes, Pages,
+    paged_bytes::{cut, read},
+};
 use crate::{Summary, ValueType};
 
 // The bits of `Metadata::packed`.
@@ -45,7 +49,7 @@ enum Head {
     /// The bytes are the deadline, the key and the value.
     Inline(Metadata),
     /// The bytes are the metadata, the deadline and the key.
-    Shared(Arc<Vec<u8>>),
+    Shared(Pages),
 }
 
 // Small records must not pay for the second form.
@@ -88,7 +92,18 @@ impl Metadata {
 enum Content<'a> {
     /// A value and packed elements.
     Inline([&'a [u8]; 2]),
-    Shared(Arc<Vec<u8>>),
+    Shared(Pages),
+}
+
+impl<'a> Content<'a> {
+    /// The content of a record of this [kind](Record::kind), which is not `PACKED_BITS`.
+    fn copy_of(key: &[u8], value: &'a [u8], kind: u64) -> Self {
+        match kind {
+            _ if !is_shared(key, value.len()) => Self::Inline([value, b""]),
+            0 => Self::Shared(Pages::new(value)),
+            _ => Self::Shared(Pages::undivided(value)),
+        }
+    }
 }
 
 /// Whether a value gets its own allocation. The second allocation then adds at most about 4 %. The
@@ -111,28 +126,26 @@ impl Record {
         deadline: Option<i64>,
         order: u64,
     ) -> Self {
-        Self::of_value(key, value.into(), value_type, version, deadline, order)
-    }
-
-    /// The same, but a shared value takes over an owned buffer.
-    pub(crate) fn of_value(
-        key: &[u8],
-        value: Cow<'_, [u8]>,
-        value_type: ValueType,
-        version: u64,
-        deadline: Option<i64>,
-        order: u64,
-    ) -> Self {
         let kind = match value_type {
             ValueType::String => 0,
             ValueType::Hash => HASH_BIT,
             _ => ELEMENTS_BIT,
         };
-        let content = match is_shared(key, value.len()) {
-            true => Content::Shared(Arc::new(value.into_owned())),
-            false => Content::Inline([&value, b""]),
-        };
-        Self::assemble(key, content, kind, version, deadline, order)
+        Self::assemble(key, Content::copy_of(key, value, kind), kind, version, deadline, order)
+    }
+
+    /// The same for a string, whose pages the record takes over if its value is shared.
+    pub(crate) fn of_pages(
+        key: &[u8],
+        value: Pages,
+        version: u64,
+        deadline: Option<i64>,
+        order: u64,
+    ) -> Self {
+        if is_shared(key, value.len()) {
+            return Self::assemble(key, Content::Shared(value), 0, version, deadline, order);
+        }
+        Self::new(key, &read(&value, 0..value.len()), ValueType::String, version, deadline, order)
     }
 
     /// The same for a small collection, with its packed elements.
@@ -200,7 +213,7 @@ impl Record {
         }
     }
 
-    fn shared(&self) -> Option<&Arc<Vec<u8>>> {
+    fn shared(&self) -> Option<&Pages> {
         match &self.0.header.header {
             Head::Inline(_) => None,
             Head::Shared(value) => Some(value),
@@ -213,15 +226,28 @@ impl Record {
         &bytes[metadata.key_start()..metadata.key_end()]
     }
 
-    /// The value. That of a collection is its summary, in both forms.
-    pub(crate) fn value(&self) -> &[u8] {
-        let stored = self.stored();
-        if self.kind() == PACKED_BITS { &stored[..Summary::BYTES] } else { stored }
+    /// The value. That of a collection is its summary, in both forms. A string of several pages is
+    /// copied: prefer [`Self::value_len`], [`Self::read`] and [`Self::to_paged`].
+    pub(crate) fn value(&self) -> Cow<'_, [u8]> {
+        self.read(0..usize::MAX)
+    }
+
+    /// The existing bytes of a range of the value. They are copied if they are in several pages.
+    pub(crate) fn read(&self, range: Range<usize>) -> Cow<'_, [u8]> {
+        let range = cut(range, self.value_len());
+        match self.shared() {
+            Some(pages) => read(pages, range),
+            None => self.inline()[range].into(),
+        }
+    }
+
+    pub(crate) fn value_len(&self) -> usize {
+        if self.kind() == PACKED_BITS { Summary::BYTES } else { self.stored_len() }
     }
 
     /// The packed elements of a small collection.
     pub(crate) fn packed(&self) -> Option<&[u8]> {
-        (self.kind() == PACKED_BITS).then(|| &self.stored()[Summary::BYTES..])
+        (self.kind() == PACKED_BITS).then(|| &self.inline()[Summary::BYTES..])
     }
 
     /// Whether the key has elements outside of its record.
@@ -231,17 +257,17 @@ impl Record {
 
     /// Bytes of the key, the value and the packed elements.
     pub(crate) fn own_bytes(&self) -> usize {
-        self.key().len() + self.stored().len()
+        self.key().len() + self.stored_len()
     }
 
     /// Bytes of the value and the packed elements that a new deadline copies.
     pub(crate) fn inline_bytes(&self) -> usize {
-        if self.shared().is_some() { 0 } else { self.stored().len() }
+        self.inline().len()
     }
 
-    /// Whether both records have the same allocation as their value.
-    pub(crate) fn shares_value_with(&self, other: &Self) -> bool {
-        self.shared().zip(other.shared()).is_some_and(|(own, other)| Arc::ptr_eq(own, other))
+    /// The bytes of the value whose memory a `later` record of the key shares.
+    pub(crate) fn shared_bytes(&self, later: &Self) -> usize {
+        self.shared().zip(later.shared()).map_or(0, |(own, later)| own.shared_bytes(later))
     }
 
     /// The size that the record would have as one allocation, also if its value is shared. The
@@ -263,24 +289,39 @@ impl Record {
             return self;
         }
         let (version, deadline) = (self.version(), self.deadline());
-        Self::new(self.key(), self.value(), self.value_type(), version, deadline, self.order())
+        Self::new(self.key(), &self.value(), self.value_type(), version, deadline, self.order())
     }
 
-    /// A copy of this record in a new allocation.
-    pub(crate) fn reallocated(&self) -> Self {
+    /// A copy of this record in new allocations, and their bytes; `None` if these exceed `most`. Of
+    /// a larger string it copies only the last page, which may be a small allocation.
+    pub(crate) fn reallocated(&self, most: usize) -> Option<(Self, usize)> {
+        let is_paged = self.shared().is_some_and(|value| value.as_page().is_none());
+        let only_last = is_paged && self.requested_bytes() > most;
+        let kept = if only_last { (self.value_len() - 1) / PAGE_BYTES * PAGE_BYTES } else { 0 };
+        let bytes = Some(self.requested_bytes() - kept).filter(|bytes| *bytes <= most)?;
         let head = match self.shared() {
-            Some(value) => Head::Shared(Arc::new(value.to_vec())),
+            Some(value) => Head::Shared(value.reallocated(only_last)),
             None => self.0.header.header.clone(),
         };
-        Self(ThinArc::from_header_and_slice(head, &self.0.slice))
+        Some((Self(ThinArc::from_header_and_slice(head, &self.0.slice)), bytes))
     }
 
-    /// The value, and the packed elements if there are any.
-    fn stored(&self) -> &[u8] {
+    /// The value and the packed elements; nothing if the value is shared.
+    fn inline(&self) -> &[u8] {
         match &self.0.header.header {
             Head::Inline(metadata) => &self.0.slice[metadata.key_end()..],
-            Head::Shared(value) => value,
+            Head::Shared(_) => b"",
         }
+    }
+
+    /// Bytes of the value and the packed elements.
+    fn stored_len(&self) -> usize {
+        self.shared().map_or_else(|| self.inline().len(), Pages::len)
+    }
+
+    /// The value, unless it has several pages.
+    fn contiguous(&self) -> Option<&[u8]> {
+        self.shared().map_or_else(|| Some(&self.inline()[..self.value_len()]), Pages::as_page)
     }
 
     /// 0 for a string, `HASH_BIT` for a packed hash, `ELEMENTS_BIT` for a collection with a
@@ -302,7 +343,7 @@ impl Record {
         if self.kind() & ELEMENTS_BIT == 0 {
             return None;
         }
-        Summary::decode(self.value())
+        Summary::decode(self.contiguous()?)
     }
 
     /// The revision at which the value changed last.
@@ -321,37 +362,47 @@ impl Record {
         (self.parts().0.packed.get() & !ELEMENTS_BIT) >> ORDER_SHIFT
     }
 
-    /// The value as `Bytes` that share the record. This allocates 40 bytes and copies nothing.
-    /// Measured from 16 bytes to 64 KiB, it is always faster than a copy and takes half the time up
-    /// to 1 KiB.
+    /// The value, which shares the record's memory. This allocates at most 40 bytes and copies
+    /// nothing. Measured from 16 bytes to 64 KiB, it is always faster than a copy and takes half
+    /// the time up to 1 KiB.
+    pub(crate) fn to_paged(&self) -> PagedBytes {
+        match self.shared() {
+            Some(pages) if pages.as_page().is_none() => PagedBytes::of_pages(pages.clone()),
+            _ if self.value_len() == 0 => PagedBytes::default(),
+            _ => Bytes::from_owner(Value(self.clone())).into(),
+        }
+    }
+
+    /// The value as contiguous bytes. Only a string of several pages is copied.
     pub(crate) fn to_bytes(&self) -> Bytes {
-        if self.value().is_empty() { Bytes::new() } else { Bytes::from_owner(Value(self.clone())) }
+        self.to_paged().into_bytes()
+    }
+
+    /// The value of a string, to be edited.
+    pub(crate) fn to_pages(&self) -> Pages {
+        debug_assert_eq!(self.kind(), 0, "only a string has pages");
+        self.shared().cloned().unwrap_or_else(|| Pages::new(self.inline()))
     }
 
     /// The same value with another version and deadline.
     pub(crate) fn with_deadline(&self, version: u64, deadline: Option<i64>) -> Self {
-        let (key, order) = (self.key(), self.order());
-        Self::assemble(key, self.content_for(key), self.kind(), version, deadline, order)
+        self.rebuilt(self.key(), version, deadline, self.order())
     }
 
     /// The same value and deadline under another key.
     pub(crate) fn with_key(&self, key: &[u8], version: u64, order: u64) -> Self {
-        Self::assemble(key, self.content_for(key), self.kind(), version, self.deadline(), order)
+        self.rebuilt(key, version, self.deadline(), order)
     }
 
-    /// The bytes of the value. They are copied unless this is the last owner of a shared value.
-    pub(crate) fn into_value(self) -> Vec<u8> {
-        let Some(value) = self.shared().cloned() else { return self.value().to_vec() };
-        drop(self);
-        Arc::unwrap_or_clone(value)
-    }
-
-    fn content_for(&self, key: &[u8]) -> Content<'_> {
-        let stored = self.stored();
-        if self.kind() == PACKED_BITS || !is_shared(key, stored.len()) {
-            return Content::Inline([stored, b""]);
-        }
-        Content::Shared(self.shared().map_or_else(|| Arc::new(stored.to_vec()), Arc::clone))
+    fn rebuilt(&self, key: &[u8], version: u64, deadline: Option<i64>, order: u64) -> Self {
+        let (kind, mut joined) = (self.kind(), None);
+        let content = match self.shared() {
+            Some(value) if is_shared(key, value.len()) => Content::Shared(value.clone()),
+            Some(_) => Content::Inline([joined.insert(self.value()), b""]),
+            None if kind == PACKED_BITS => Content::Inline([self.inline(), b""]),
+            None => Content::copy_of(key, self.inline(), kind),
+        };
+        Self::assemble(key, content, kind, version, deadline, order)
     }
 
     /// Loads the header and the key into the CPU's cache.
@@ -369,7 +420,8 @@ impl PartialEq for Record {
     fn eq(&self, other: &Self) -> bool {
         self.is(other)
             || self.key() == other.key()
-                && self.stored() == other.stored()
+                && self.value() == other.value()
+                && self.packed() == other.packed()
                 && self.value_type() == other.value_type()
                 && self.version() == other.version()
                 && self.deadline() == other.deadline()
@@ -384,7 +436,7 @@ impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Record")
             .field("key_bytes", &self.key().len())
-            .field("value_bytes", &self.value().len())
+            .field("value_bytes", &self.value_len())
             .field("version", &self.version())
             .field("deadline", &self.deadline())
             .field("order", &self.order())
@@ -397,6 +449,6 @@ struct Value(Record);
 
 impl AsRef<[u8]> for Value {
     fn as_ref(&self) -> &[u8] {
-        self.0.value()
+        self.0.contiguous().expect("a value of several pages has another owner")
     }
 }

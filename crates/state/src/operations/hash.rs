@@ -175,8 +175,8 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
         forecast.grow_elements(key, edit.payload_bytes(), edit.fields());
         forecast.create_elements(found, edit.payload_bytes(), edit.fields());
         forecast.copy(edit.retimed().count(), size);
-        let packed = found.filter(|found| found.summary().is_none());
-        let packed = packed.map_or(&b""[..], Record::value);
+        let packed = found.filter(|found| found.value_type() == ValueType::Hash);
+        let packed = packed.map(Record::value).unwrap_or_default();
         // A packed hash may become a tree, where each field counts more bytes.
         let most = packed.len().min(MAX_PACKED_HASH_BYTES) as u64;
         forecast.growth += most * (1 + ELEMENT_BYTES as u64 / LEAST_FIELD_BYTES);
@@ -198,7 +198,7 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
                 forecast.can_increment(key, found, ValueType::Hash)
                     && is_packed
                     && is_small_delta(*delta)
-                    && find(packed, field).is_none_or(is_small_number)
+                    && find(&packed, field).is_none_or(is_small_number)
             }
         };
         forecast.may_refuse |= !is_allowed;
@@ -237,7 +237,7 @@ impl Change<'_> {
             return self.put_fields(key, current.as_ref(), edit);
         }
         let Edited { fields, count, result } =
-            edit.apply(current.as_ref().map_or(b"", Record::value))?;
+            edit.apply(&current.as_ref().map(Record::value).unwrap_or_default())?;
         let fits = |fields: &Bytes| count <= MAX_HASH_FIELDS && fields.len() <= MAX_VALUE_BYTES;
         match fields {
             Some(fields) if fields.is_empty() => {
@@ -301,7 +301,7 @@ impl Change<'_> {
         current: Option<&Record>,
         edit: &HashEdit,
     ) -> Result<Outcome, Rejection> {
-        let mut fields = Elements::of_hash(current.map_or(b"", Record::value));
+        let mut fields = Elements::of_hash(&current.map(Record::value).unwrap_or_default());
         edit.count_retimed(key, &fields, self.meter)?;
         let before = fields.summary();
         let result = edit.apply_to(&mut fields, self.ttl_clocks())?;

@@ -48,7 +48,7 @@ use super::{
 use crate::error::{Rejection, Result};
 pub use batch::STOPPING_LEVEL;
 pub use keyspaces::{DROP_REVISION_LEVEL, PLACEHOLDER_CAP};
-pub(super) use overwrite::overwrite_part;
+pub(super) use overwrite::PAGES_LEVEL;
 
 /// An operation on up to two keys. Batches and transactions consist of such operations.
 pub(super) trait OnKeys<'a>: Sized {

@@ -1,10 +1,13 @@
-//! Operations on parts of a string: Overwrite and Patch. Each copies the string once.
+//! Operations on parts of a string: Overwrite and Patch. Each copies the pages that it changes.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::{KeyFacts, OnKeys, Returned};
 use crate::{
-    CollectionResult, Longest, Operation, Outcome, Right, ValueLimit, ValueType,
+    Cause, CollectionResult, LARGEST_VALUE_BYTES, Longest, Operation, Outcome, Right, ValueLimit,
+    ValueType,
     apply::{Change, Forecast, KeyForecast, MeterKey, Shared, check_type},
     codec::{
         DecodeError,
@@ -12,9 +15,11 @@ use crate::{
     },
     command::operation::row,
     error::{Rejection, Result},
-    map::Record,
-    time::UnixMillis,
+    map::{Pages, Record, changed_bytes},
 };
+
+/// From this feature level on, the meter counts only the changed pages of a string.
+pub(crate) const PAGES_LEVEL: u32 = 8;
 
 /// Smallest encoded part: its offset and its length.
 const LEAST_PART_BYTES: u64 = 2;
@@ -141,32 +146,58 @@ impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
         let key = self.key();
         let current = change.current(key);
         check_type(ValueType::String, current.as_ref())?;
-        let old = current.as_ref().map_or(&b""[..], Record::value);
-        let length = old.len().max(self.longest().value);
-        change.meter.count_copy(MeterKey::value(key), length as u64, length as u64)?;
+        let old = current.as_ref().map_or(0, Record::value_len);
+        let length = old.max(self.longest().value);
+        let copied = match &current {
+            Some(current) if current.counts_pages(change.feature_level) => {
+                changed_bytes(old, self.parts().map(range))
+            }
+            _ => length,
+        };
+        change.meter.count_copy(MeterKey::value(key), copied as u64, length as u64)?;
         // A transaction makes room after its last operation.
         if change.shared == Shared::No {
             change.make_room(key.len() + length, current.as_ref())?;
         }
         change.claims.end_fill(change.id, key);
-        let (revision, mut value) = (change.take_revision(), Vec::with_capacity(length));
-        value.extend_from_slice(old);
+        let revision = change.take_revision();
+        let mut value = current.as_ref().map_or_else(|| Pages::new(b""), Record::to_pages);
         for (at, bytes) in self.parts() {
-            overwrite_part(&mut value, at as usize, bytes);
+            value.overwrite(at as usize, bytes);
             change.hash.overwritten(key, at as usize, bytes, revision);
         }
-        let deadline = current.as_ref().and_then(Record::deadline).map(UnixMillis);
-        change.replace(key, value.into(), ValueType::String, deadline, revision);
+        let deadline = current.as_ref().and_then(Record::deadline);
+        let (before, after) = change.keyspace.put_pages(key, value, revision, deadline);
+        change.note(Cause::Set, before, Some(after));
         Ok(Outcome::Collection(CollectionResult::number(length)))
     }
 }
 
-/// Overwrites a part of a string. Zeros fill a gap before it.
-pub(crate) fn overwrite_part(value: &mut Vec<u8>, at: usize, bytes: &[u8]) {
-    let end = at + bytes.len();
-    if end > value.len() {
-        value.reserve_exact(end - value.len());
-        value.resize(end, 0);
+/// The range of the string that a part overwrites. No valid part ends after the largest value.
+fn range((at, bytes): (u64, &Bytes)) -> Range<usize> {
+    let [start, end] = [at, at.saturating_add(bytes.len() as u64)];
+    let cut = |at: u64| at.min(LARGEST_VALUE_BYTES as u64) as usize;
+    cut(start)..cut(end)
+}
+
+impl Operation {
+    /// The bytes of the pages that this operation changes in a string of `len` bytes.
+    pub(crate) fn changed_bytes(&self, len: usize) -> usize {
+        match self {
+            Self::Overwrite { at, part, .. } => {
+                changed_bytes(len, [range((*at, part))].into_iter())
+            }
+            Self::Patch { parts, .. } => {
+                changed_bytes(len, parts.iter().map(|part| range((part.at, &part.bytes))))
+            }
+            _ => 0,
+        }
     }
-    value[at..end].copy_from_slice(bytes);
+}
+
+impl Record {
+    /// Whether the meter counts only the changed pages of this value, and not all of it.
+    pub(crate) fn counts_pages(&self, feature_level: u32) -> bool {
+        feature_level >= PAGES_LEVEL && self.inline_bytes() == 0
+    }
 }

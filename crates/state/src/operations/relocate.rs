@@ -113,7 +113,7 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
         let before = change.bytes_of(replaced.as_ref());
         change.make_room_to_grow(needed.saturating_sub(before), before, replaced.as_ref())?;
     } else if needs_room {
-        change.make_room(to.len() + record.value().len(), replaced.as_ref())?;
+        change.make_room(to.len() + record.value_len(), replaced.as_ref())?;
     }
     change.share(to, &record, tree);
     change.name_change(if how == Relocation::Move { Event::MoveTo } else { Event::CopyTo });

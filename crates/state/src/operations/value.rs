@@ -8,7 +8,7 @@ use crate::{
     Outcome, Right, Score, Summary, ValueType, Versioned, WATCH_LEVEL,
     apply::{
         Change, Forecast, KeyForecast, METERED_LEVEL, check_type, is_small, is_small_delta,
-        is_small_number, parse_number,
+        is_small_number,
     },
     codec::{
         DecodeError, collection_type, flag, get_optional, put_optional,
@@ -253,7 +253,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
         let Self { key, value, value_type, condition, return_previous, .. } = *self;
         forecast.grow(key.len() + value.len());
         match value_type {
-            ValueType::Hash => forecast.create_hash(value),
+            ValueType::Hash => forecast.create_hash(value.len()),
             _ => forecast.create(value.len()),
         }
         forecast.is_unbounded |= value_type.has_elements();
@@ -408,10 +408,10 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, _: u64) {
         forecast.grow(self.key.len() + Summary::BYTES);
         forecast.create(Summary::BYTES);
-        let is_small = is_small(*self.initial) && is_small_delta(*self.delta);
+        let are_small = is_small(*self.initial) && is_small_delta(*self.delta);
         forecast.may_refuse |= !forecast.can_increment(self.key, found, ValueType::String)
-            || !is_small
-            || !found.is_none_or(|found| is_small_number(found.value()));
+            || !are_small
+            || !found.is_none_or(|found| found.number().is_some_and(is_small));
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
@@ -419,7 +419,7 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
         check_type(ValueType::String, current.as_ref())?;
         let (before, deadline) = match &current {
             Some(entry) => {
-                let number = parse_number(entry.value()).ok_or(Rejection::NotANumber)?;
+                let number = entry.number().ok_or(Rejection::NotANumber)?;
                 (number, entry.deadline().map(UnixMillis))
             }
             None => (*self.initial, self.ttl_ms.map(|ms| change.after(ms))),

@@ -1,20 +1,30 @@
 //! Merges the writes of a large string. A script may set thousands of bits in a bitmap, and every
-//! node would copy the whole bitmap for each.
+//! node would copy a page for each, and keep each version of the bitmap in its history of changes.
 
 use std::collections::BTreeMap;
 
 use super::{MANY_COPIED_BYTES, OptimisticTxn};
 use crate::{
     Condition, METERED_LEVEL, Operation, StringPart, TouchCondition, Ttl, TtlChange, TxnOperation,
-    ValueType, Versioned, keyspace::versioned,
+    ValueType, Versioned, keyspace::versioned, operations::PAGES_LEVEL,
 };
 
 impl OptimisticTxn {
-    /// Shortens the write set, if apply would otherwise copy [`MANY_COPIED_BYTES`] or more.
+    /// Ends one client's part of a batch. Its writes are not merged with those of later parts,
+    /// which would lose their keyspace events. Below `PAGES_LEVEL`, the meter needs that merge.
+    pub fn end_part(&mut self) {
+        if self.view.feature_level >= PAGES_LEVEL {
+            self.merge_writes();
+            self.versions.clear();
+            self.settled_writes = self.write_set.len();
+        }
+    }
+
+    /// Shortens the write set, if its versions of large strings have [`MANY_COPIED_BYTES`] or more.
     pub(super) fn merge_writes(&mut self) {
         if self.view.feature_level < METERED_LEVEL {
             self.merge_into_results();
-        } else if self.copied.values().sum::<usize>() >= MANY_COPIED_BYTES {
+        } else if self.versions.values().sum::<usize>() >= MANY_COPIED_BYTES {
             self.merge_into_patches();
         }
     }
@@ -24,10 +34,10 @@ impl OptimisticTxn {
     fn merge_into_patches(&mut self) {
         // For each key, the index in `write_set` of the patch that takes its next overwrite.
         let mut open = BTreeMap::new();
-        for write in std::mem::take(&mut self.write_set) {
+        for write in self.write_set.split_off(self.settled_writes) {
             if let TxnOperation::Write(whole) = &write
                 && let Operation::Overwrite { key, at, part } = whole.unnamed()
-                && self.copied.contains_key(key)
+                && self.versions.contains_key(key)
             {
                 let index = *open.entry(key.clone()).or_insert(self.write_set.len());
                 if index == self.write_set.len() {
@@ -66,7 +76,7 @@ impl OptimisticTxn {
     /// Replaces all writes of a large string by one write of its final state. Below `METERED_LEVEL`
     /// there is no Patch, and a new TTL copies the value too.
     fn merge_into_results(&mut self) {
-        for (key, _) in std::mem::take(&mut self.copied)
+        for (key, _) in std::mem::take(&mut self.versions)
             .into_iter()
             .filter(|(_, copied)| *copied >= MANY_COPIED_BYTES)
         {
@@ -102,7 +112,7 @@ impl OptimisticTxn {
                     let (ttl, condition) = (deadline.map_or(Ttl::Never, Ttl::At), Condition::None);
                     Operation::Set {
                         key,
-                        value,
+                        value: value.into_bytes(),
                         value_type,
                         condition,
                         ttl,

@@ -30,7 +30,7 @@ use super::{
     history::{History, event::EVENTS_LEVEL},
     keyspace::{is_live, versioned},
     map::Record,
-    operations::overwrite_part,
+    operations::PAGES_LEVEL,
     validate_key,
 };
 use crate::{
@@ -67,10 +67,12 @@ pub struct OptimisticTxn {
     event: Option<Event>,
     /// The bytes of keys and values in `write_set`, and the zeros with which it pads strings.
     written_bytes: usize,
-    /// For each large string that is changed in part: the bytes that apply would copy, because each
-    /// such write makes a new record.
-    copied: BTreeMap<Bytes, usize>,
-    /// The bytes of one copy of each string in `copied`.
+    /// For each large string that is changed in part: the bytes of all its new versions. The
+    /// history of changes counts each of them whole.
+    versions: BTreeMap<Bytes, usize>,
+    /// The number of writes that are not [merged](Self::end_part) again.
+    settled_writes: usize,
+    /// The bytes that the meter will count as new for these changes.
     kept_copies_bytes: usize,
     /// About what it costs to run the writes again, in bytes: see [`Self::attempt`].
     replay_cost: usize,
@@ -98,7 +100,7 @@ const MANY_WRITES: usize = 1024;
 const MANY_BYTES: usize = 1024 * 1024;
 /// From this length on, a string is overwritten in place, and its copies are counted.
 const LARGE_STRING_BYTES: usize = 4 * 1024;
-/// If apply would copy this many bytes of large strings, their writes are merged.
+/// If the new versions of large strings have this many bytes, their writes are merged.
 const MANY_COPIED_BYTES: usize = 8 * 1024 * 1024;
 /// From this [cost](OptimisticTxn::replay_cost) on, a replay takes some milliseconds, and
 /// [`OptimisticTxn::attempt`] saves a copy instead.
@@ -122,7 +124,8 @@ impl OptimisticTxn {
             write_set: Vec::new(),
             event: None,
             written_bytes: 0,
-            copied: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            settled_writes: 0,
             kept_copies_bytes: 0,
             replay_cost: 0,
             has_replayed: false,
@@ -159,7 +162,7 @@ impl OptimisticTxn {
     pub fn is_small(&self) -> bool {
         self.read_set.len().max(self.write_set.len()) < MANY_WRITES
             && self.written_bytes + self.message_bytes < MANY_BYTES / 8
-            && self.copied.is_empty()
+            && self.kept_copies_bytes == 0
     }
 
     /// Whether the read set covers all reads: nobody has called [`Self::view()`].
@@ -219,7 +222,7 @@ impl OptimisticTxn {
         operation.keys().try_for_each(|key| validate_key(key))?;
         self.view.value_limit.check(operation.longest())?;
         resolve_deadlines(&mut operation, self.clock(), self.view.feature_level);
-        // The length of the stored string, if apply must copy it for this write; else 0.
+        // The length of the stored string, if this write makes a new version of it; else 0.
         let length = match &operation {
             Operation::Overwrite { key, .. } => self.string_len(key),
             Operation::Touch { key, .. } if self.view.feature_level < METERED_LEVEL => {
@@ -263,9 +266,13 @@ impl OptimisticTxn {
             && self.view.feature_level >= EVENTS_LEVEL;
         if has_changed || is_blind_write || deletes {
             if let Some(key) = operation.key().filter(|_| length >= LARGE_STRING_BYTES) {
-                let copied = self.copied.entry(key.clone()).or_default();
-                self.kept_copies_bytes += if *copied == 0 { length } else { 0 };
-                *copied += length;
+                let versions = self.versions.entry(key.clone()).or_default();
+                self.kept_copies_bytes += match self.view.feature_level {
+                    PAGES_LEVEL.. => operation.changed_bytes(length),
+                    _ if *versions == 0 => length,
+                    _ => 0,
+                };
+                *versions += length;
             }
             let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched_bytes;
             self.replay_cost = self.replay_cost.saturating_add(cost);
@@ -296,7 +303,7 @@ impl OptimisticTxn {
     fn string_len(&mut self, key: &Bytes) -> usize {
         self.add_to_read_set(key);
         let found = self.view.keyspace.live(key, self.view.clock);
-        found.filter(|one| one.value_type() == ValueType::String).map_or(0, |one| one.value().len())
+        found.filter(|one| one.value_type() == ValueType::String).map_or(0, |one| one.value_len())
     }
 
     /// Runs several operations, and rolls back their writes if `run` fails. Their reads stay in the
@@ -313,7 +320,7 @@ impl OptimisticTxn {
         &mut self,
         run: impl FnOnce(&mut Self) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let is_costly = self.replay_cost >= MAX_REPLAY_COST && self.copied.is_empty();
+        let is_costly = self.replay_cost >= MAX_REPLAY_COST && self.kept_copies_bytes == 0;
         let is_saved = is_costly || self.has_replayed || self.whole.is_some();
         let saved = is_saved.then(|| Box::new((self.view.clone(), self.whole.clone())));
         let (taken, blind_writes, writes) =
@@ -602,18 +609,18 @@ impl View {
         }
     }
 
-    /// Overwrites a part of a large string in place, so that only the first overwrite copies the
-    /// string. Returns the new length; `None` if the operation must take the usual path.
+    /// Overwrites a part of a large string in place, so that only the first overwrite of a page
+    /// copies it. Returns the new length; `None` if the operation must take the usual path.
     fn overwrite_in_place(&mut self, operation: &Operation) -> Option<usize> {
         let Operation::Overwrite { key, at, part } = operation else { return None };
         let found = self.keyspace.get(key).filter(|found| found.value_type() == ValueType::String);
-        let length = found?.value().len();
+        let length = found?.value_len();
         if length < LARGE_STRING_BYTES || length as u64 > self.value_limit.allowance() {
             return None;
         }
         let at = *at as usize;
         self.claims.end_fill(self.id, key);
-        self.keyspace.edit_string(key, self.revision, |value| overwrite_part(value, at, part));
+        self.keyspace.edit_string(key, self.revision, |value| value.overwrite(at, part));
         Some(length.max(at + part.len()))
     }
 

@@ -382,7 +382,7 @@ fn type_flags(record: &Record, packs: bool) -> u8 {
 }
 
 fn put_value(out: &mut Writer, record: &Record, packs: bool) {
-    let Some(packed) = record.packed().filter(|_| packs) else { return out.bytes(record.value()) };
+    let Some(packed) = record.packed().filter(|_| packs) else { return out.value_of(record) };
     out.varint(1 + packed.len() as u64);
     out.u8(record.value_type() as u8);
     out.raw(packed);

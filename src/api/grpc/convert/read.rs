@@ -4,10 +4,11 @@ use bytes::Bytes;
 
 use super::{Convert, consistency};
 use crate::{
+    api::grpc::pieces::fields_of_string,
     error::{Error, Rejection, Result},
     proto::v1 as pb,
     service::{Consistency, KeyspaceName, Read, Scan, ValuePart},
-    state::{Field, Fields, MAX_KEY_BYTES, ValueType, Versioned, validate_key},
+    state::{Field, Fields, MAX_KEY_BYTES, PagedBytes, ValueType, Versioned, validate_key},
     time::UnixMillis,
 };
 
@@ -116,21 +117,22 @@ pub(in crate::api::grpc) fn get_response(
     })
 }
 
-/// The fields of a response that hold the value: one of them stays empty.
+/// The fields of a response that hold the value. For the client, one of them stays empty.
 pub(in crate::api::grpc) fn value_or_hash(
-    value: Bytes,
+    value: PagedBytes,
     value_type: ValueType,
 ) -> Result<(Bytes, Option<pb::Hash>)> {
     match value_type {
-        ValueType::String => return Ok((value, None)),
+        ValueType::String => return Ok(fields_of_string(value)),
         ValueType::Hash => {}
         // Only the key was wanted.
-        _ if value.is_empty() => return Ok((value, None)),
+        _ if value.is_empty() => return Ok((Bytes::new(), None)),
         ValueType::LargeHash => return Err(Rejection::HashTooLarge.into()),
         ValueType::Set | ValueType::SortedSet | ValueType::List | ValueType::Stream => {
             return Err(Rejection::WrongType.into());
         }
     }
+    let value = value.into_bytes();
     let field = |Field { name, value: text, .. }: Field<'_>| pb::HashField {
         name: value.slice_ref(name),
         value: value.slice_ref(text),

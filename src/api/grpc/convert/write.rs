@@ -194,7 +194,7 @@ pub(in crate::api::grpc) fn delete_prefix(
 }
 
 fn previous(previous: Option<Versioned>) -> Option<pb::Previous> {
-    previous.map(|p| pb::Previous { value: p.value, version: p.version })
+    previous.map(|p| pb::Previous { value: p.value.into_bytes(), version: p.version })
 }
 
 /// The response to a Set.
@@ -230,6 +230,7 @@ pub(in crate::api::grpc) fn touch_response(
     TouchOutcome { existed, deadline, value }: TouchOutcome,
     clock: UnixMillis,
 ) -> pb::TouchResponse {
-    let (value, version) = value.map(|found| (found.value, found.version)).unwrap_or_default();
+    let (value, version) =
+        value.map(|found| (found.value.into_bytes(), found.version)).unwrap_or_default();
     pb::TouchResponse { header, found: existed, ttl_ms: ttl_ms(deadline, clock), value, version }
 }

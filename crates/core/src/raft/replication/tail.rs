@@ -234,7 +234,7 @@ mod tests {
     /// The value in the tail of this term, and the index of the tail.
     fn read(tail: &Arc<Tail>, term: u64) -> Option<(Bytes, u64)> {
         let (view, at) = tail.view(0, term)?;
-        Some((view.get(b"key").unwrap().value, at.index))
+        Some((view.get(b"key").unwrap().value.into_bytes(), at.index))
     }
 
     #[tokio::test]

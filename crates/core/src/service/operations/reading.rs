@@ -24,8 +24,8 @@ use crate::{
         route, too_many_values,
     },
     state::{
-        CollectionQuery, Elements, Extent, MAX_QUERY_KEYS, Outcome, Query, QueryCost, Right,
-        ValueType, Versioned, View, partition,
+        CollectionQuery, Elements, Extent, MAX_QUERY_KEYS, Outcome, PAGE_BYTES, Query, QueryCost,
+        Right, ValueType, Versioned, View, partition,
     },
     threshold,
     time::UnixMillis,
@@ -235,6 +235,11 @@ impl GroupReader {
                 let room = (self.overflow == Overflow::Refuse).then_some(room);
                 read_elements(look, cost, room, found, elements)
             }
+            None if let copied @ PAGE_BYTES.. = part.copied_bytes(found.as_ref()) => {
+                let done = quota::step(copied / quota::STEP_BYTES);
+                let done = done.and_then(|()| quota::reserve(copied)).map(|()| part.of(found));
+                done.and_then(|outcome| quota::keep().map(|()| outcome))
+            }
             None if elements.is_none() || *part != ValuePart::Whole => Ok(part.of(found)),
             // A hash with elements is copied into one value.
             None => quota::check().and_then(|()| {
@@ -309,7 +314,7 @@ fn read_elements(
     let result = quota::pick(look.value_type, cost, MAX_LOOK_BYTES, |most_bytes| {
         Ok(match (&found, &elements) {
             (Some(found), None) if found.value_type == ValueType::Hash => {
-                look.answer_packed(&found.value, most_bytes)
+                look.answer_packed(&found.value.clone().into_bytes(), most_bytes)
             }
             (Some(_), None) => Err(Rejection::WrongType),
             (_, elements) => look.answer(elements.as_ref(), most_bytes),

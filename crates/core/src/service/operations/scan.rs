@@ -22,7 +22,10 @@ use crate::{
         queries::{FreezeForScan, FreezePartitions, ask},
         request::KeyspaceName,
     },
-    state::{Extent, PartitionSet, Range, Right, Score, ValueType, View, ViewEntry, WatchedRange},
+    state::{
+        Extent, PagedBytes, PartitionSet, Range, Right, Score, ValueType, View, ViewEntry,
+        WatchedRange,
+    },
     threshold,
     time::UnixMillis,
 };
@@ -136,7 +139,7 @@ pub struct ScanEntry {
     /// The key.
     pub key: Bytes,
     /// The value; empty if the scan leaves values out.
-    pub value: Bytes,
+    pub value: PagedBytes,
     /// The value's type.
     pub value_type: ValueType,
     /// The key's version.
@@ -358,7 +361,7 @@ impl Cursor {
             let elements = elements.as_deref();
             let (value, value_type) = match self.scan.keys_only {
                 // Without the value, a large hash is just a hash.
-                true => (Bytes::new(), entry.value_type().seen()),
+                true => (PagedBytes::default(), entry.value_type().seen()),
                 false => {
                     // `whole` packs a large hash into one value, which would lose its fields' TTLs.
                     let packed =
@@ -369,7 +372,7 @@ impl Cursor {
             };
             let has_elements = self.scan.elements && value_type.has_elements();
             let all = elements.filter(|_| has_elements);
-            let value = if all.is_none() { value } else { Bytes::new() };
+            let value = if all.is_none() { value } else { PagedBytes::default() };
             let size = entry.key().len() + value.len() + ENTRY_BYTES;
             let is_full = bytes + size > most || entries.len() == CHUNK_ENTRIES.get();
             if is_full && !entries.is_empty() {

@@ -19,7 +19,7 @@ use crate::{
     service::{CheckedTxn, Owner, Reach, Routable, outcomes::typed, run_anywhere, wrong_outcome},
     session::{caller::ReadModifyWrite, client::Client},
     state::{
-        Applied, Operation, Outcome, Summary, Take, ValueType, Versioned,
+        Applied, Operation, Outcome, Take, ValueType, Versioned,
         codec::{decode_applied, encode_applied},
     },
     time::UnixMillis,
@@ -38,7 +38,7 @@ pub(super) fn pop_stops_at(
 }
 
 pub(super) fn count_of(found: &Versioned) -> usize {
-    Summary::decode(&found.value).map_or(0, |summary| summary.count as usize)
+    found.summary().map_or(0, |summary| summary.count as usize)
 }
 
 /// One attempt to pop.

@@ -250,7 +250,7 @@ fn wake_blocked(
 ) {
     let Some(database) = keyspace.other().map_or(Some(0), database_of_keyspace) else { return };
     for key in optimistic.written(others).cloned().collect::<BTreeSet<_>>() {
-        node.wait_queues.expect(database, &key, || Some(optimistic.get(&key)?.value));
+        node.wait_queues.expect(database, &key, || optimistic.get(&key)?.summary());
     }
 }
 

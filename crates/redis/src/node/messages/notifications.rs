@@ -181,7 +181,8 @@ impl Notifications {
     pub(super) fn notify(&self, database: u32, change: &KeyChange, is_elsewhere: bool) {
         self.tracking.changed(database, change);
         let after = change.after().filter(|after| after.value_type.has_elements());
-        self.wait_queues.changed(database, change.key(), after.as_ref().map(|one| &one.value[..]));
+        let after = after.map(|after| after.value.into_bytes());
+        self.wait_queues.changed(database, change.key(), after.as_deref());
         let (keyspace, key) = (keyspace_name(database), change.key());
         for event in change.event_names() {
             let of_key = [format!("__keyspace@{database}__:").as_bytes(), key].concat();

@@ -69,11 +69,16 @@ impl WaitQueue {
 
 impl WaitQueues {
     /// Lets one more client pop at once, because a write that precedes its pop in the log gives the
-    /// key this `value`.
-    pub(crate) fn expect(&self, database: u32, key: &Bytes, value: impl FnOnce() -> Option<Bytes>) {
+    /// key this `summary`.
+    pub(crate) fn expect(
+        &self,
+        database: u32,
+        key: &Bytes,
+        summary: impl FnOnce() -> Option<Summary>,
+    ) {
         let mut queues = self.lock();
         let Some(queue) = queues.get_mut(&(database, key.clone())) else { return };
-        let Some(summary) = value().and_then(|value| Summary::decode(&value)) else { return };
+        let Some(summary) = summary() else { return };
         let kind = (summary.value_type, None);
         let Some(shape) = queue.waiting_for(&kind).next().and_then(|one| one.early.shape) else {
             return;
@@ -203,13 +208,12 @@ mod tests {
     fn expecting<const N: usize>(ends: [End; N]) -> [Ticket; N] {
         let (queues, value_type) = (Arc::new(WaitQueues::default()), ValueType::List);
         let list = Summary { value_type, count: 1, counted: 0, digest: 0, soonest: None };
-        let list = Bytes::copy_from_slice(list.encode(&mut Summary::buffer()));
         let tickets = ends.map(|end| {
             let ticket = queues.join(0, std::slice::from_ref(&KEY), (value_type, None), 1);
             ticket.allow_early(RoleId::NODE, Some(end));
             ticket
         });
-        (0..N).for_each(|_| queues.expect(0, &KEY, || Some(list.clone())));
+        (0..N).for_each(|_| queues.expect(0, &KEY, || Some(list)));
         tickets
     }
 

@@ -25,7 +25,7 @@ pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Res
 }
 
 fn value_of(lua: &Lua, reply: Reply, version: Version) -> mlua::Result<Value> {
-    let bytes = if let Reply::Bulk(value) = &reply { value.len() } else { 0 };
+    let bytes = if let Reply::Bulk(_) | Reply::Paged(_) = reply { reply.value_bytes() } else { 0 };
     within_quota(1 + bytes / STEP_BYTES).map_err(Error::runtime)?;
     let is_three = version == Version::Three;
     let value = |reply| value_of(lua, reply, version);
@@ -49,6 +49,7 @@ fn value_of(lua: &Lua, reply: Reply, version: Version) -> mlua::Result<Value> {
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         // Scripts call no command whose reply is encoded.
         Reply::Bulk(value) | Reply::Encoded(value) => text(&value),
+        Reply::Paged(value) => text(&value.contiguous()),
         Reply::Null | Reply::NullArray if is_three => Ok(Value::Nil),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
         Reply::Boolean(value) => Ok(Value::Boolean(value)),
