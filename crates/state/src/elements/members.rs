@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     fn members() -> impl Strategy<Value = Vec<(String, i32)>> {
-        prop::collection::vec(((0..400).prop_map(|n: u32| n.to_string()), -3..3), 0..300)
+        prop::collection::vec(((0..400).prop_map(|n: i32| n.to_string()), -3..3), 0..300)
     }
 
     /// The collection that inserts build, and the one that is built at once.

@@ -70,7 +70,7 @@ mod tests {
         let mut keyspace = Keyspace::new("k", 0, Policy::default(), FEATURE_LEVEL);
         let write_all = |keyspace: &mut Keyspace| {
             for key in (0..KEYS).map(usize::to_be_bytes) {
-                keyspace.put(&key, vec![0; 4000].into(), ValueType::String, 1, Some(UnixMillis(9)));
+                keyspace.put(&key, &[0; 4000], ValueType::String, 1, Some(UnixMillis(9)));
             }
         };
         write_all(&mut keyspace);
