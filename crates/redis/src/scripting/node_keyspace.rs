@@ -134,7 +134,7 @@ impl NodeKeyspace {
     /// Raises the current `cap`, which is too small for `needed` bytes. Returns whether it did.
     ///
     /// In a full cache, "default" evicts keys for the new cap. If it cannot, the state refuses the
-    /// cap with `NoRoom`. At feature level 7 it does not, so this refuses libraries itself.
+    /// cap with `NoRoom`. At feature level 7 it does not, so a library then gets only free memory.
     async fn enlarge(&self, client: &Client, cap: u64, needed: u64) -> Result<bool> {
         let grows = self.policy == Policy::NoEviction;
         let wanted = match cap < self.cap {
@@ -152,10 +152,9 @@ impl NodeKeyspace {
         let raise = |cap, evict| Operation::SetKeyspace { cap: Some(cap), policy: None, evict };
         let raised = self.write(client, raise(wanted, false)).await;
         let Some(reduced) = reduced_cap(&raised) else { return raised.map(|_| true) };
-        if grows && !default_evicts(&keyspaces) {
-            return Ok(false);
-        }
-        self.write(client, raise(reduced.max(cap + needed).min(wanted), true)).await.map(|_| true)
+        let evicts = !grows || default_evicts(&keyspaces);
+        let raised = self.write(client, raise(reduced.max(cap + needed).min(wanted), evicts)).await;
+        if reduced_cap(&raised).is_some() { Ok(false) } else { raised.map(|_| true) }
     }
 
     async fn write(&self, client: &Client, operation: Operation) -> Result<Outcome> {
