@@ -376,8 +376,7 @@ impl Client {
     }
 }
 
-/// Encodes a request, with the client's limit for responses. Consumes the request to free its
-/// memory.
+/// Encodes a request, with the client's limit for responses.
 pub(super) fn unary<Q: Unary>(request: &Q) -> UnaryCall {
     UnaryCall::new(request, MAX_ANSWER_BYTES)
 }

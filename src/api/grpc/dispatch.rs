@@ -238,7 +238,10 @@ impl Route {
             let answers = start(caller, tonic::Request::from_parts(metadata, extensions, message));
             Ok(futures::StreamExt::map(answers.await?, move |answer| {
                 let answer = answer?;
-                let checked = super::large_values::check_read(answer.encoded_len(), ctx);
+                let checked = super::large_values::check_read(
+                    super::pieces::least_sent(answer.encoded_len()),
+                    ctx,
+                );
                 checked.map(|()| answer).map_err(|error| api.status(&error))
             }))
         })

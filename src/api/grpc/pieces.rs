@@ -42,6 +42,11 @@ pub(super) fn fields_of_string(string: PagedBytes) -> (Bytes, Option<pb::Hash>) 
     (first, Some(pb::Hash { fields }))
 }
 
+/// The fewest bytes that are sent of a message with this `encoded_len`.
+pub(super) fn least_sent(length: usize) -> usize {
+    length - length / PAGE_BYTES * 8
+}
+
 /// Whether a message with this `encoded_len` can contain a string of several pages.
 fn may_have_pages(length: usize) -> bool {
     length > PAGE_BYTES

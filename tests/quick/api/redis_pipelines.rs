@@ -193,6 +193,32 @@ async fn the_writes_after_large_results_run_once_and_in_order() {
 }
 
 #[tokio::test]
+async fn the_keys_of_a_deferred_command_stay_together() {
+    let server = Server::start().await;
+    exchange(&server, &command(&["SET", "large", &"v".repeat(600_000)]), 1).await;
+    let commands = "GETEX large EX 100\r\n".repeat(3) + "DEL first second third\r\n";
+    assert_eq!(exchange(&server, &commands, 4).await[3].0, ":0");
+    let mut calls = calls(&server);
+    calls
+        .retain(|call| call.starts_with("write Delete") || call.starts_with("write Batch([Delete"));
+    assert!(matches!(&calls[..], [only] if only.contains("first")), "{calls:?}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_stop_is_invisible_beside_refused_reads() {
+    let server = Node::start().await;
+    server.access.set_tokens(&["sesame".into()], &[]);
+    let roles = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&roles, "[roles.anonymous]\nwrite = [\"default/large\"]\n").unwrap();
+    server.access.read_file(roles.path()).unwrap();
+    exchange(&server, &command(&["SET", "large", &"v".repeat(600_000)]), 1).await;
+    let replies = exchange(&server, &"GETEX large EX 100\r\nGET secret\r\n".repeat(8), 16).await;
+    assert!(replies.chunks(2).all(|two| two[0].1 == 600_000 && two[1].0.starts_with("-NO")));
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_refused_command_does_not_fail_others() {
     let server = Node::start().await;
     server.access.set_tokens(&["sesame".into()], &[]);

@@ -300,9 +300,7 @@ impl Handler<'_> {
                     continue;
                 }
             }
-            // The commands that apply has deferred have not begun.
-            let has_begun = self.pipeline.has_outcomes();
-            let allowed = if has_begun { self.check_unread() } else { self.may_begin() };
+            let allowed = if is_in_command { self.check_unread() } else { self.may_begin() };
             if let Err(error) = allowed {
                 self.pipeline.refuse(group, &error);
             } else {

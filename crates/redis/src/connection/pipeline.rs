@@ -126,15 +126,11 @@ impl Pipeline {
             || count > 0 && count.is_multiple_of(FEW_COMMANDS) && crate::memory::is_short()
     }
 
-    /// Whether a command has begun and is not done.
+    /// Whether a command has begun and is not done. A deferred write has not begun.
     pub(crate) fn is_in_command(&self) -> bool {
         let next = self.commands.iter().find(|command| command.requests > 0);
-        !self.deferred.is_empty() || next.is_some_and(|next| next.requests < next.outcomes)
-    }
-
-    /// Whether a command has some of its outcomes, and waits for others.
-    pub(crate) fn has_outcomes(&self) -> bool {
-        !self.outcomes.is_empty()
+        self.deferred.iter().any(|group| !group.is_write() || !self.outcomes.is_empty())
+            || next.is_some_and(|next| next.requests < next.outcomes)
     }
 
     /// Adds a command of a client.

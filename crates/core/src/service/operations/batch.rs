@@ -454,15 +454,23 @@ impl Writes {
         self.requests(keyspace).map(RequestBatch::new).collect()
     }
 
-    /// The same operations in smaller groups. With halves, few operations are sent again and again.
+    /// The same operations in smaller groups, if they can be divided. With halves, few operations
+    /// are sent again and again. Other neighbours may be the keys of one `DEL`, so a cut is only
+    /// beside an open-ended operation or a transaction.
     pub(super) fn divided(self, keyspace: &KeyspaceName) -> VecDeque<RequestBatch> {
         if self.reads.is_some() {
             return self.apart(keyspace);
         }
+        let is_whole = |at: usize| matches!(&self.operations[at], BatchItem::Write(one) if one.is_open_ended() || is_txn(one));
         let places: Vec<_> = (0..self.operations.len()).collect();
-        let group = |half| Operations::Writes(self.at(half));
-        let halves = places.chunks(places.len().div_ceil(2).max(1)).map(group);
-        halves.map(|operations| RequestBatch { keyspace: keyspace.clone(), operations }).collect()
+        let cuts = (1..places.len()).filter(|at| is_whole(at - 1) || is_whole(*at));
+        let halves =
+            places.split_at(cuts.min_by_key(|at| at.abs_diff(places.len() / 2)).unwrap_or(0));
+        let group = |half| RequestBatch {
+            keyspace: keyspace.clone(),
+            operations: Operations::Writes(self.at(half)),
+        };
+        [halves.0, halves.1].into_iter().filter(|half| !half.is_empty()).map(group).collect()
     }
 
     /// The same operations in groups that have only reads or only writes.

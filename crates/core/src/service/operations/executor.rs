@@ -326,12 +326,13 @@ impl Frontend {
         // - During an upgrade, the cluster may not know all of its operations.
         // - A full disk accepts its removals, but not its other writes.
         // - Apply may stop before the end.
-        let (has_reads, may_stop) = (writes.reads.is_some(), writes.may_stop());
-        let has_removals = writes.mix_removals_with_growth();
-        let may_run_again = has_reads || may_stop || has_removals || writes.are_of_several_levels();
+        let (may_stop, has_removals) = (writes.may_stop(), writes.mix_removals_with_growth());
+        let may_run_again =
+            writes.reads.is_some() || may_stop || has_removals || writes.are_of_several_levels();
         let copy = may_run_again.then(|| writes.clone());
         let Writes { session, operations, take_room, .. } = writes;
         let mut operations = without(operations, &refused);
+        let has_reads = operations.iter().any(|one| matches!(one, BatchItem::Read(_)));
         for operation in &mut operations {
             if let BatchItem::Write(Operation::Take { take, .. }) = operation {
                 take.most_bytes = take.most_bytes.min(take_room as u64);
@@ -358,10 +359,16 @@ impl Frontend {
                 return Ok(BatchResult::deferring(writes.by_disk_use(&keyspace)));
             }
             // The cluster refuses only some of them, or so many together.
-            (Err(Error::Unimplemented(_) | Error::Invalid(_)), Some(writes))
+            (Err(error @ (Error::Unimplemented(_) | Error::Invalid(_))), Some(writes))
                 if writes.operations.len() > 1 =>
             {
-                return Ok(BatchResult::deferring(writes.divided(&keyspace)));
+                return match (writes.clone().divided(&keyspace), error) {
+                    (groups, _) if groups.len() > 1 => Ok(BatchResult::deferring(groups)),
+                    (_, Error::Unimplemented(_)) => {
+                        Ok(BatchResult::deferring(writes.singly(&keyspace)))
+                    }
+                    (_, error) => Err(error),
+                };
             }
             (written, copy) => (written?, copy),
         };
