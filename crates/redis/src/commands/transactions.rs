@@ -187,13 +187,13 @@ fn count(
     Ok(())
 }
 
-/// Begins a transaction. Returns a plan, so that earlier commands need not finish first.
-pub(crate) fn multi(client: &mut Client) -> Result<Plan, Reply> {
+/// Begins a transaction. Earlier commands need not finish first.
+pub(crate) fn multi(client: &mut Client) -> Reply {
     if client.transactions.is_open() {
-        return Err(Reply::error("ERR MULTI calls can not be nested"));
+        return Reply::error("ERR MULTI calls can not be nested");
     }
     client.transactions.queue = Some(Queue::default());
-    Ok(Plan::operations(Vec::new(), |_| Ok(Reply::OK)))
+    Reply::OK
 }
 
 fn discard(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {

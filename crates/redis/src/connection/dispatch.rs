@@ -196,11 +196,11 @@ impl Handler<'_> {
                 let mut queued = self.client.transactions.queue.iter().flat_map(Queue::all);
                 self.client.pops |= queued.any(|words| table::pops(&words));
                 drop(queued);
-                let prepared = Prepared::of(&mut self.client).await;
-                writes = self.client.transactions.writes();
                 if exec::needs_earlier_replies(&self.client.transactions) {
                     self.settle().await?;
                 }
+                let prepared = Prepared::of(&mut self.client).await;
+                writes = self.client.transactions.writes();
                 exec::plan(&mut self.client, prepared, &mut origin)
             }
             Run::Publish(topics) => Ok(Plan::Publish(topics::message(topics, arguments))),
@@ -238,7 +238,11 @@ impl Handler<'_> {
                 self.write_subscription_replies(replies).await?;
                 return Ok(None);
             }
-            Run::Multi => transactions::multi(&mut self.client),
+            Run::Multi => {
+                let reply = transactions::multi(&mut self.client);
+                self.push_reply(reply);
+                return Ok(None);
+            }
             Run::Client(run) => {
                 self.settle().await?;
                 // INFO shows the commands before it.

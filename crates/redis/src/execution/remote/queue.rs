@@ -141,12 +141,7 @@ impl BatchQueue {
     pub(crate) fn pieces(&self, map: Option<&PartitionMap>) -> Vec<LeaderCommands> {
         let mut pieces: Vec<LeaderCommands> = Vec::new();
         for (place, waiting) in self.waiting.iter().enumerate() {
-            let command = match waiting {
-                CommandOrReply::Command(command, _) => command,
-                // Another shard may have replied already.
-                CommandOrReply::Reply(..) if map.is_some() => continue,
-                CommandOrReply::Reply(..) => break,
-            };
+            let CommandOrReply::Command(command, _) = waiting else { continue };
             // Nothing may overtake a command with several slots.
             let Ok(slot) = map.map_or(Ok(None), |_| command.slot()) else { break };
             let partition = slot.map_or(0, partition_of_slot);
