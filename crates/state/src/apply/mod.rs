@@ -295,7 +295,7 @@ impl Machine {
         let context = Context { machine: self, keyspace, answer_limit, hash };
         let outcome = operation.outcome_of_messages().map_or_else(|| operation.apply(context), Ok);
         let outcome = outcome.unwrap_or_else(Outcome::Rejected);
-        self.keyspaces.get_mut(&keyspace).into_iter().for_each(Keyspace::release_orders);
+        self.keyspaces.get_mut(&keyspace).and_then(Keyspace::release_orders);
         // If `change` has entered the group of databases, leave it. That evicts down to its cap.
         if let Some(before) = self.databases.change.take() {
             self.leave_group(before, hash);

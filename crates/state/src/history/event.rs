@@ -106,6 +106,7 @@ events! {
     62 XGroupDestroy: "xgroup-destroy",
     63 XGroupCreateConsumer: "xgroup-createconsumer",
     64 XGroupDelConsumer: "xgroup-delconsumer",
+    65 Renewed: ,
 }
 
 impl Event {

@@ -562,11 +562,14 @@ impl Keyspace {
         }
     }
 
-    /// Ends the reservations of orders, at the end of a command.
-    pub(crate) fn release_orders(&mut self) {
-        if self.reserved.len() > 0 {
-            self.reserved = RecordMap::default();
-        }
+    /// Ends the reservations of orders, at the end of a command. Returns their keys, if any.
+    pub(crate) fn release_orders(&mut self) -> Option<RecordMap> {
+        (self.reserved.len() > 0).then(|| std::mem::take(&mut self.reserved))
+    }
+
+    /// Ends the reservation of one key.
+    pub(crate) fn release_order(&mut self, key: &[u8]) {
+        self.reserved.remove(key);
     }
 
     /// Like `put`, with the record that `make` returns for the key's order. An existing key keeps

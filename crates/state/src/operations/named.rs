@@ -81,6 +81,9 @@ impl<'a> OnKeys<'a> for row::Named<'a> {
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
+        if *self.event == Event::Renewed {
+            self.write.keys().for_each(|key| change.keyspace.release_order(key));
+        }
         change.operate(self.write)
     }
 }

@@ -13,6 +13,7 @@
 //! from the copy: apply does that.
 
 mod merge;
+mod recreated;
 pub(super) mod repeatable;
 
 use std::collections::HashSet; // lookup only: `taken` has the order
@@ -70,6 +71,9 @@ pub struct OptimisticTxn {
     /// For each large string that is changed in part: the bytes of all its new versions. The
     /// history of changes counts each of them whole.
     versions: BTreeMap<Bytes, usize>,
+    /// The keys that [earlier commands](Self::end_command) have removed, each with the number of
+    /// writes by then.
+    removed: BTreeMap<Bytes, usize>,
     /// The number of writes that are not [merged](Self::end_part) again.
     settled_writes: usize,
     /// The bytes that the meter will count as new for these changes.
@@ -125,6 +129,7 @@ impl OptimisticTxn {
             event: None,
             written_bytes: 0,
             versions: BTreeMap::new(),
+            removed: BTreeMap::new(),
             settled_writes: 0,
             kept_copies_bytes: 0,
             replay_cost: 0,
@@ -237,7 +242,7 @@ impl OptimisticTxn {
         };
         let written_bytes = self.written_bytes + operation.payload_bytes() + padding_bytes;
         let (most, most_bytes) = self.write_limits();
-        if self.write_set.len() == most || written_bytes > most_bytes {
+        if self.write_set.len() >= most || written_bytes > most_bytes {
             let (count, bytes) = (most as u64, most_bytes as u64);
             return Err(Rejection::WriteTooLarge { count, bytes }.into());
         }
@@ -255,6 +260,7 @@ impl OptimisticTxn {
         let searched_bytes =
             searched_bytes.filter_map(|key| self.view.keyspace.get(key)?.summary());
         let searched_bytes: usize = searched_bytes.map(|list| list.counted as usize).sum();
+        let removed = self.removed_among(&operation);
         let (outcome, has_changed) = self.view.operate(&operation);
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
@@ -277,6 +283,7 @@ impl OptimisticTxn {
             let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched_bytes;
             self.replay_cost = self.replay_cost.saturating_add(cost);
             self.written_bytes = written_bytes;
+            self.renew(removed);
             let write = TxnOperation::Write(without_checks(operation).named(self.event));
             self.event = self.event.map(|_| Event::Silent);
             self.digest.add(&write, &outcome);
@@ -337,6 +344,7 @@ impl OptimisticTxn {
         self.blind_writes.drain(blind_writes..).for_each(|key| drop(self.read_set.remove(&key)));
         let has_written = self.writes() > writes;
         self.write_set.truncate(writes);
+        self.removed.retain(|_, at| *at <= writes);
         if let Some(saved) = saved {
             (self.view, self.whole) = *saved;
             self.taken[taken..].iter().for_each(|key| self.view.take_key(&self.before, key));

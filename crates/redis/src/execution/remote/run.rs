@@ -201,6 +201,7 @@ fn run_all(
         });
         match done {
             Ok((reply, messages, calls, more)) => {
+                optimistic.end_command();
                 bytes += more;
                 answer.script_calls.extend(calls);
                 answer.replies.push(reply);
