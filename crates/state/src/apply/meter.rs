@@ -45,7 +45,7 @@ const INDEX_BYTES: usize = 16;
 /// An entry is full once it has spent more than the allowance divided by this.
 const ENTRY_PART: u64 = 2;
 
-/// So many [steps](crate::Cost::steps) take long: about 20 ms with a million keys.
+/// So many [steps](crate::Cost::steps) count as long work.
 pub const LONG_STEPS: usize = 8 * 1024;
 
 /// What an operation does with a stored element. The number is its time, in comparisons.

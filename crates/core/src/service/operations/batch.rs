@@ -461,7 +461,10 @@ impl Writes {
         if self.reads.is_some() {
             return self.apart(keyspace);
         }
-        let is_whole = |at: usize| matches!(&self.operations[at], BatchItem::Write(one) if one.is_open_ended() || is_txn(one));
+        let is_whole = |at: usize| match &self.operations[at] {
+            BatchItem::Write(one) => one.is_open_ended() || is_txn(one),
+            BatchItem::Read(_) => false,
+        };
         let places: Vec<_> = (0..self.operations.len()).collect();
         let cuts = (1..places.len()).filter(|at| is_whole(at - 1) || is_whole(*at));
         let halves =
