@@ -257,6 +257,9 @@ class Runner:
                 outcomes.append("failed")
                 how = "timed out, and did not pass a retry" if is_retried else "failed"
                 notes.append(f"{test} {how}.")
+            elif not skips and all(report.when != "call" for report in reports):
+                outcomes.append("failed")
+                notes.append(f"{test} was interrupted.")
             else:
                 outcomes.append("skipped" if skips else "passed")
                 if is_retried:

@@ -83,6 +83,11 @@ def test_a_second_timeout_fails(run: Run) -> None:
     assert (outcome.code, outcome.attempts, outcome.totals) == (1, 2, "0 1 0")
 
 
+def test_an_interrupted_test_has_not_passed(run: Run) -> None:
+    interrupted = "test_it.py::test_it was interrupted."
+    assert run(failing_once("raise KeyboardInterrupt")) == Outcome(2, 1, "0 1 0", [interrupted])
+
+
 def test_a_failed_teardown_forbids_the_retry(run: Run) -> None:
     outcome = run("""
         @pytest.fixture
