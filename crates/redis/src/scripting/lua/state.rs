@@ -4,7 +4,7 @@
 //! and ends the script if the request's quota is exhausted.
 //!
 //! One instruction may copy or compare a whole string. So the interval of a script with large
-//! strings shrinks, until its instructions cannot handle more bytes than the script has free.
+//! strings shrinks, until the copies of a string that grows steadily fit into the free memory.
 
 use std::{
     ops::Deref,
@@ -125,7 +125,9 @@ impl State {
     fn shorten_interval(&self, lua: &Lua, bytes: usize, used: usize) -> mlua::Result<()> {
         let longest = self.longest.load(Relaxed).max(bytes);
         self.longest.store(longest, Relaxed);
-        let fitting = (self.most_memory().saturating_sub(used) / longest).max(LEAST_STEP);
+        // The copies of a string that grows take the square of their number.
+        let fitting = (4 * self.most_memory().saturating_sub(used) / longest).isqrt();
+        let fitting = fitting.max(LEAST_STEP);
         match u32::try_from(fitting) {
             Ok(fitting) if fitting < self.interval.load(Relaxed) => {
                 self.set_checkpoints(lua, fitting)
@@ -185,6 +187,7 @@ mod tests {
     /// The interval after a script that was given a string of `bytes`.
     fn interval_after(bytes: usize, script: &str) -> u32 {
         let (lua, state) = (Lua::new(), State::default());
+        lua.set_memory_limit(MAX_MEMORY).unwrap();
         state.reset(&lua).unwrap();
         state.prepare_for_strings(&lua, bytes).unwrap();
         lua.load(script).call::<()>(lua.create_string(vec![b'x'; bytes]).unwrap()).unwrap();
@@ -197,10 +200,20 @@ mod tests {
     #[test]
     fn the_interval_follows_the_longest_string() {
         let counts = "local s = ... for n = 1, 1000 do end";
-        assert_eq!(interval_after(LARGE_BYTES, counts), STEP);
-        assert_eq!(interval_after(MAX_MEMORY / 16, counts), 14);
+        assert_eq!(interval_after(LARGE_BYTES, counts), 31);
+        assert_eq!(interval_after(MAX_MEMORY / 16, counts), 7);
         assert_eq!(interval_after(MAX_MEMORY / 4, counts), LEAST_STEP as u32);
-        let grows = "local s = ... for n = 1, 6 do s = s .. s end for n = 1, 1000 do end";
-        assert_eq!(interval_after(LARGE_BYTES, grows), LEAST_STEP as u32);
+    }
+
+    #[test]
+    fn the_garbage_of_a_growing_string_is_collected_in_time() {
+        let appends = "local part, s = ..., '' while #s < 2e6 do s = s .. part end";
+        let doubles = "local s, t = ... while #s < 1e6 do s = s .. s end \
+                       for n = 1, 100 do t = s .. n end";
+        for bytes in (LARGE_BYTES..1_000_000).step_by(50_000) {
+            for script in [appends, doubles] {
+                assert!(interval_after(bytes, script) < 10, "{bytes}: {script}");
+            }
+        }
     }
 }
