@@ -33,7 +33,7 @@ use crate::{
         Write, outcomes::CommitOutcome, read_too_large,
     },
     session::client::Client,
-    state::{MAX_BATCH_BYTES, Operation, Outcome, Txn, TxnOperation},
+    state::{MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, Operation, Outcome, Txn, TxnOperation},
     threshold,
     values::operations::{Answer, Operations, Outcomes, Transaction, next, next_typed},
 };
@@ -155,6 +155,11 @@ impl Pipeline {
                 answer = of_transaction(answer);
                 let txn = Txn { compares, then: list, independent, ..Txn::default() };
                 list = vec![TxnOperation::Write(Operation::Txn(txn))];
+            }
+            // After a stop, the requests of a spread keyspace run one by one.
+            None if is_atomic_deletion(&list) && has_slot_rule() => {
+                (list, answer) = by_slot(list, true, answer);
+                are_independent = Some(true);
             }
             None if list.len() > 1 && !planted::has(Bug::TornReads) => {
                 if let Some(read) = AtomicRead::of_operations(&list, part) {
@@ -444,6 +449,12 @@ impl Pipeline {
     fn fail(&mut self, error: &Error, count: usize) {
         self.outcomes.extend(repeat_n(error.clone(), count).map(Completed::failed).zip(repeat(0)));
     }
+}
+
+/// Whether a command deletes several keys, and so few that it is atomic for each hash slot.
+fn is_atomic_deletion(list: &[TxnOperation]) -> bool {
+    let deletes = |one| matches!(one, &TxnOperation::Write(Operation::Delete { .. }));
+    (2..=MAX_BATCH_OPERATIONS).contains(&list.len()) && list.iter().all(deletes)
 }
 
 /// How many keys a request has read; 0 for a write or an error. In a group with writes, a read of

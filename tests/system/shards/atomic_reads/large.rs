@@ -35,6 +35,27 @@ async fn judge(nodes: &[&Node]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_after_large_replies_is_atomic_for_its_slot() {
+    let all = Installation::start(&[1, 1]).await;
+    all.spread("default").await;
+    let (mut writer, mut reader) =
+        (Client::connect(all.node(0)).await, Client::connect(all.node(1)).await);
+    let keys: String = (0..40).map(|n| format!(" {{foo}}{n} {{b}}{n}")).collect();
+    writer.ask(&format!("SET {{foo}}large {}", "x".repeat(600_000))).await;
+    let write = async {
+        for _ in 0..8 {
+            writer.ask(&format!("MSET {keys} {{foo}}0 1 {{foo}}39 1")).await;
+            writer.ask(&format!("{} DEL {keys}", "GETEX {foo}large PERSIST;".repeat(3))).await;
+        }
+    };
+    let read = async { while reader.ask("EXISTS {foo}0 {foo}39").await != ["1"] {} };
+    tokio::select! {
+        () = write => {}
+        () = read => panic!("only one of two keys of a slot is deleted"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_reads_see_one_state() {
     let cluster = Cluster::start(&Options { nodes: 1, args: Vec::new() }).await;
     judge(&[&cluster.nodes[0]]).await;
