@@ -128,9 +128,6 @@ impl InclusiveRange {
     fn bits(self, len: usize) -> Option<Range<usize>> {
         let unit = if self.in_bits { 1 } else { 8 };
         let length = (len * 8 / unit) as i64;
-        if self.first < 0 && self.last < 0 && self.first > self.last {
-            return None;
-        }
         let locate = |at: i64| if at < 0 { at.saturating_add(length).max(0) } else { at };
         let (first, last) = (locate(self.first), locate(self.last).min(length - 1));
         (first <= last).then(|| first as usize * unit..(last as usize + 1) * unit)
@@ -200,7 +197,9 @@ fn bitcount(arguments: &Arguments) -> Result<Plan, Reply> {
     };
     let skipped = part.bytes().start;
     Plan::examine_bytes(&arguments[1], part.bytes(), move |bytes, len| {
-        let (Some(bits), mut count) = (part.bits(len), 0) else { return Reply::Integer(0) };
+        // Unlike BITPOS, Redis compares two negative indexes before it moves them into the value.
+        let bits = part.bits(len).filter(|_| !(part.last < part.first && part.first < 0));
+        let (Some(bits), mut count) = (bits, 0) else { return Reply::Integer(0) };
         visit_pages(&bytes, bits.start - 8 * skipped..bits.end - 8 * skipped, |page, _, bits| {
             count += count_ones(page, bits);
             None::<()>
