@@ -627,15 +627,12 @@ impl<T: Item> Node<T> {
                 shrink(items);
             }
             Self::Inner(children) => {
-                for place in 0..children.len() {
-                    let here = children.get(place + 1).map_or(gone.len(), |next| {
-                        gone.partition_point(|one| order(one, &next.first).is_lt())
-                    });
-                    let (theirs, others) = gone.split_at(here);
-                    gone = others;
-                    if theirs.is_empty() {
-                        continue;
-                    }
+                while let Some(last) = gone.last() {
+                    let place = children[1..].partition_point(|it| order(last, &it.first).is_ge());
+                    let is_earlier =
+                        |one: &K| place > 0 && order(one, &children[place].first).is_lt();
+                    let theirs;
+                    (gone, theirs) = gone.split_at(gone.partition_point(is_earlier));
                     let child = &mut children[place];
                     let sum = own(&mut child.node, copied).remove_all(theirs, order, copied);
                     child.sum.subtract(sum);
@@ -643,8 +640,8 @@ impl<T: Item> Node<T> {
                     if child.node.len() > 0 {
                         child.first = child.node.landmark();
                     }
+                    mend(children, place, copied);
                 }
-                (0..children.len()).rev().for_each(|place| mend(children, place, copied));
                 shrink(children);
             }
         }
