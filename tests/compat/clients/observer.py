@@ -74,13 +74,13 @@ class Observer:
         release()
 
     def await_no_lease(self, key: str, keyspace: str = "") -> None:
-        """Waits until another client may load the key, or a load has stored it without a TTL."""
+        """Waits until another client may load the key, or a load has stored it for 30 days."""
         fill = pb.Fill(lease_ms=1, refresh_ms=HOUR_MS)
         request = pb.GetRequest(key=key.encode(), keyspace=keyspace, fill=fill)
 
         def has_ended() -> bool:
             reply = self.cache.Get(request, CLEANUP_LIMIT)
-            return bool(reply.fill_token) or not reply.HasField("ttl_ms")
+            return bool(reply.fill_token) or not 0 < reply.ttl_ms <= 24 * HOUR_MS
 
         eventually(f"the end of the fill lease of {key}", has_ended, CLEANUP_LIMIT)
 
