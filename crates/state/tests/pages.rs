@@ -204,14 +204,14 @@ fn a_compare_sees_all_pages() {
 }
 
 #[test]
-fn the_writes_of_different_clients_are_not_merged() {
+fn the_writes_of_different_commands_are_not_merged() {
     let (mut machine, at) = (machine_at(8), 1 << 20);
     let write = || Operation::Overwrite { key: "a".into(), at, part: "y".into() };
     apply_one(&mut machine, write());
     let mut batch = copy(&machine);
     for writes in [1; 20].into_iter().chain([50, 50]) {
         (0..writes).for_each(|_| drop(batch.write(write())));
-        batch.end_part();
+        batch.end_command();
     }
     let txn = batch.into_txn().unwrap();
     assert_eq!(txn.then.len(), 22);

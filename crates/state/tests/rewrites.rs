@@ -42,6 +42,52 @@ proptest! {
             }
         }
     }
+
+    /// Each command sets or deletes some keys, and may fail before or after its end.
+    #[test]
+    fn the_commands_of_a_batch_leave_the_order_that_they_would_leave_alone(
+        commands in prop::collection::vec(
+            (prop::collection::vec((0..3_usize, any::<bool>()), 1..4), 0..6, any::<bool>()),
+            1..10,
+        ),
+    ) {
+        let [mut machine, mut alone] = [(); 2].map(|()| machine_at(8));
+        for one in [&mut machine, &mut alone] {
+            apply(one, 0, vec![set("a", "1"), set("b", "1"), set("c", "1")]);
+        }
+        let mut batch = copy(&machine);
+        for (writes, failure, scans) in commands {
+            let write = |(key, sets): (usize, bool)| match ["a", "b", "c"][key] {
+                key if sets => set(key, "2"),
+                key => delete(key),
+            };
+            let writes: Vec<_> = writes.into_iter().map(write).collect();
+            let done = batch.attempt(|batch| {
+                writes.iter().for_each(|write| drop(batch.write(write.clone()).unwrap()));
+                if failure > 0 {
+                    batch.end_command();
+                }
+                if failure > 1 { Ok(()) } else { Err(()) }
+            });
+            if done.is_ok() {
+                apply_one(&mut alone, multi(writes));
+            }
+            if scans {
+                let keys = batch.view().after(ScanCursor(0)).map(|(entry, _)| entry.key().to_vec());
+                prop_assert_eq!(Vec::from_iter(keys), keys_of(&alone));
+            }
+        }
+        let results = batch.digest().unwrap().into_results();
+        if let Some(txn) = batch.into_txn() {
+            let outcome = apply_one(&mut machine, Operation::Txn(txn)).outcome;
+            prop_assert_eq!(outcome, Outcome::Txn { succeeded: true, results });
+        }
+        prop_assert_eq!(keys_of(&machine), keys_of(&alone));
+    }
+}
+
+fn keys_of(machine: &Machine) -> Vec<Vec<u8>> {
+    scan(machine).into_iter().map(|(key, _)| key).collect()
 }
 
 #[test]

@@ -12,9 +12,7 @@ use proptest::prelude::*;
 use crate::{
     eviction::timed,
     spread::{DIVIDE, done, shards},
-    support::{
-        apply, apply_commands, apply_one, copy, machine_at, multi, restore, sections, set, stamp,
-    },
+    support::{apply, apply_commands, machine_at, multi, restore, sections, set, stamp},
 };
 
 const CAP: u64 = 100_000;
@@ -239,62 +237,27 @@ fn only_a_lowered_limit_evicts_young_keys_under_volatile() {
 
 #[test]
 fn a_lock_that_a_pipeline_releases_and_takes_again_is_young() {
-    // Without the condition, the key is only rewritten, and keeps its age for SCAN.
-    for is_lock in [true, false] {
+    // Within a transaction the key is only rewritten, and keeps its age for SCAN.
+    for is_pipeline in [true, false] {
         let mut machine = limited(machine_at(FEATURE_LEVEL), CAP, Policy::Volatile);
         let fill = |machine: &mut Machine, keys: std::ops::Range<u32>, has_ttl| {
             keys.for_each(|key| {
                 assert!(run(machine, 0, write(&format!("{key:04}"), 400, has_ttl)))
             });
         };
-        let mut lock = write("lock", 1, true);
+        let lock = write("lock", 1, true);
         assert!(run(&mut machine, 0, lock.clone()));
         fill(&mut machine, 0..179, false);
         fill(&mut machine, 179..199, true);
-        if let (true, Operation::Set { condition, .. }) = (is_lock, &mut lock) {
-            *condition = larder_state::Condition::IfAbsent;
-        }
         let key = "lock".into();
         let release = Operation::Delete { key, if_version: None, return_previous: false };
-        assert!(run(&mut machine, 0, Operation::Batch(vec![release, lock])));
+        let both = vec![release, lock];
+        assert!(run(
+            &mut machine,
+            0,
+            if is_pipeline { Operation::Batch(both) } else { multi(both) }
+        ));
         fill(&mut machine, 199..215, true);
-        assert_eq!(has(&machine, 0, "lock"), is_lock);
-    }
-}
-
-#[test]
-fn a_lock_that_two_commands_of_a_batch_hand_over_is_young() {
-    // Within one command the key is only rewritten, and keeps its age for SCAN.
-    for (commands, is_undone) in [(2, false), (1, false), (1, true)] {
-        let mut machine = limited(machine_at(FEATURE_LEVEL), CAP, Policy::Volatile);
-        let fill = |machine: &mut Machine, keys: std::ops::Range<u32>, has_ttl| {
-            keys.for_each(|key| {
-                assert!(run(machine, 0, write(&format!("{key:04}"), 400, has_ttl)))
-            });
-        };
-        assert!(run(&mut machine, 0, write("lock", 1, true)));
-        fill(&mut machine, 0..179, false);
-        fill(&mut machine, 179..199, true);
-        let key = "lock".into();
-        let release = Operation::Delete { key, if_version: None, return_previous: false };
-        let mut batch = copy(&machine);
-        if is_undone {
-            let failed = batch.attempt(|batch| {
-                batch.write(release.clone()).unwrap();
-                batch.end_command();
-                Err::<(), ()>(())
-            });
-            assert!(failed.is_err());
-        }
-        batch.write(release).unwrap();
-        if commands == 2 {
-            batch.end_command();
-        }
-        batch.write(write("lock", 1, true)).unwrap();
-        let (digest, txn) = (batch.digest().unwrap(), batch.into_txn().unwrap());
-        let outcome = apply_one(&mut machine, Operation::Txn(txn)).outcome;
-        assert_eq!(outcome, Outcome::Txn { succeeded: true, results: digest.into_results() });
-        fill(&mut machine, 199..215, true);
-        assert_eq!(has(&machine, 0, "lock"), commands == 2);
+        assert_eq!(has(&machine, 0, "lock"), is_pipeline);
     }
 }

@@ -240,6 +240,23 @@ def test_scan_returns_keys_that_are_rewritten(both: list[Pair], scans_in_script:
         assert found == set(keys)
 
 
+def test_a_key_that_a_pipeline_creates_again_is_the_newest(both: list[Pair]) -> None:
+    """That makes it young. Only Larder scans from the newest key to the oldest."""
+    larder, script = both[0].writer, ["EVAL", "redis.call('SET', 'other', 1)", 0]
+    reads = [["SET", "other", 1], ["GET", "other"]] * 4
+    creations = [
+        [["SET", "key", 1, "NX"]],
+        [["SETEX", "key", 100, 1]],
+        [["MULTI"], ["HSET", "key", "field", 1], ["EXEC"]],
+        [["EVAL", "redis.call('SET', 'key', 1)", 0]],
+    ]
+    for before in [], [script], reads:
+        for creation in creations:
+            larder.pipeline([["FLUSHALL"], ["SET", "key", 1], ["SET", "other", 1]])
+            replies = larder.pipeline([*before, ["DEL", "key"], *creation, *reads, ["SCAN", 0]])
+            assert replies[-1][1] == larder.call("SCAN", 0)[1] == [b"key", b"other"], creation
+
+
 def test_no_cap_cuts_a_count(both: list[Pair]) -> None:
     many, everything = 6000, ["COUNT", 1_000_000]
     fill = "for n = ARGV[1] + 1, ARGV[1] + 1000 do redis.call('XADD', 'stream', n .. '-1', 'f', n) "

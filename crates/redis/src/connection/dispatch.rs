@@ -29,7 +29,7 @@ use crate::{
     node::pacing,
     observe::{RedisRoute, SlowRequest},
     planning::{
-        command::{Command, Flag, Run},
+        command::{Command, Flag, Keys, Run},
         plan::Plan,
         topics,
         wait::Wait,
@@ -330,7 +330,9 @@ impl Handler<'_> {
             Plan::Optimistic(_) => Kind::Optimistic,
             Plan::Publish(_) => Kind::Empty,
         };
-        let fits_batch = !matches!(&origin, Origin::Remote(one) if !one.fits_batch());
+        // A cursor of SCAN needs the orders that apply gives to the keys of earlier commands.
+        let sees_all = command.keys == Keys::None && matches!(command.run, Run::Data(_));
+        let fits_batch = !sees_all && !matches!(&origin, Origin::Remote(one) if !one.fits_batch());
         let may_share = !writes && self.may_share_copy(command, &origin);
         let route = self.route(kind, writes, fits_batch, may_share);
         if self.for_leader.has_reads() != (route == Route::Reads) {

@@ -127,10 +127,8 @@ impl<'a> Group<'a> for row::Batch<'a> {
             if is_full && may_stop && index > 0 && operation.is_open_ended() {
                 stopped.get_or_insert(Rejection::EntryFull);
             }
-            // A lock that is taken again is a new key, and young. Its client has found it missing.
-            if let Operation::Set { condition: crate::Condition::IfAbsent, .. } = operation {
-                change.keyspace.release_orders();
-            }
+            // A key that the next operation creates again is a new one, and young.
+            change.keyspace.release_orders();
             let done = match &stopped {
                 None => match operation {
                     Operation::Txn(txn) => change.transact(txn),

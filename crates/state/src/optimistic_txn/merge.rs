@@ -10,9 +10,10 @@ use crate::{
 };
 
 impl OptimisticTxn {
-    /// Ends one client's part of a batch. Its writes are not merged with those of later parts,
-    /// which would lose their keyspace events. Below `PAGES_LEVEL`, the meter needs that merge.
-    pub fn end_part(&mut self) {
+    /// Ends one command of a batch. Its writes are not merged with those of later commands, which
+    /// would lose their keyspace events. Below `PAGES_LEVEL`, the meter needs that merge.
+    pub fn end_command(&mut self) {
+        self.note_removed();
         if self.view.feature_level >= PAGES_LEVEL {
             self.merge_writes();
             self.versions.clear();

@@ -17,7 +17,7 @@ mod recreated;
 pub(super) mod repeatable;
 
 use std::collections::HashSet; // lookup only: `taken` has the order
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use bytes::Bytes;
 
@@ -71,10 +71,9 @@ pub struct OptimisticTxn {
     /// For each large string that is changed in part: the bytes of all its new versions. The
     /// history of changes counts each of them whole.
     versions: BTreeMap<Bytes, usize>,
-    /// The keys that [earlier commands](Self::end_command) have removed, each with the number of
-    /// writes by then.
-    removed: BTreeMap<Bytes, usize>,
-    /// The number of writes that are not [merged](Self::end_part) again.
+    /// The keys that [earlier commands](Self::end_command) have removed, while they are missing.
+    removed: BTreeSet<Bytes>,
+    /// The number of writes that are not [merged](Self::end_command) again.
     settled_writes: usize,
     /// The bytes that the meter will count as new for these changes.
     kept_copies_bytes: usize,
@@ -129,7 +128,7 @@ impl OptimisticTxn {
             event: None,
             written_bytes: 0,
             versions: BTreeMap::new(),
-            removed: BTreeMap::new(),
+            removed: BTreeSet::new(),
             settled_writes: 0,
             kept_copies_bytes: 0,
             replay_cost: 0,
@@ -260,9 +259,9 @@ impl OptimisticTxn {
         let searched_bytes =
             searched_bytes.filter_map(|key| self.view.keyspace.get(key)?.summary());
         let searched_bytes: usize = searched_bytes.map(|list| list.counted as usize).sum();
-        let removed = self.removed_among(&operation);
         let (outcome, has_changed) = self.view.operate(&operation);
         let outcome = outcome?;
+        self.renew(&operation);
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         // A write without effect is not logged. A blind write always is: its key is not compared,
         // so the write may have an effect in apply. So is a deletion, which keeps popped jobs from
@@ -283,7 +282,6 @@ impl OptimisticTxn {
             let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched_bytes;
             self.replay_cost = self.replay_cost.saturating_add(cost);
             self.written_bytes = written_bytes;
-            self.renew(removed);
             let write = TxnOperation::Write(without_checks(operation).named(self.event));
             self.event = self.event.map(|_| Event::Silent);
             self.digest.add(&write, &outcome);
@@ -342,21 +340,19 @@ impl OptimisticTxn {
         self.messages.truncate(messages);
         // The blind writes are undone. A later read must load and compare these keys.
         self.blind_writes.drain(blind_writes..).for_each(|key| drop(self.read_set.remove(&key)));
-        let has_written = self.writes() > writes;
-        self.write_set.truncate(writes);
-        self.removed.retain(|_, at| *at <= writes);
+        let undone = self.write_set.split_off(writes);
+        self.settled_writes = self.settled_writes.min(writes);
+        self.whole = None;
         if let Some(saved) = saved {
             (self.view, self.whole) = *saved;
             self.taken[taken..].iter().for_each(|key| self.view.take_key(&self.before, key));
-            return done;
-        }
-        self.whole = None;
-        if has_written {
+        } else if !undone.is_empty() {
             self.view = self.before.without_keys();
             self.taken.iter().for_each(|key| self.view.take_key(&self.before, key));
             self.view.replay(&self.write_set);
             self.has_replayed = true;
         }
+        self.restore_removed(&undone);
         done
     }
 

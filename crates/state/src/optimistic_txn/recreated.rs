@@ -10,30 +10,37 @@ use super::OptimisticTxn;
 use crate::{Event, Operation, Outcome, TxnOperation};
 
 impl OptimisticTxn {
-    /// Ends one command of a batch.
-    pub fn end_command(&mut self) {
+    /// Notes the keys that the present command has removed.
+    pub(super) fn note_removed(&mut self) {
         for record in self.view.keyspace.release_orders().iter().flat_map(|all| all.iter()) {
             if self.view.keyspace.get(record.key()).is_none() {
-                let writes = self.writes();
-                self.removed.entry(Bytes::copy_from_slice(record.key())).or_insert(writes);
+                self.removed.insert(Bytes::copy_from_slice(record.key()));
             }
         }
     }
 
-    /// The keys of a write that an earlier command has removed, and that are still missing.
-    pub(super) fn removed_among(&self, write: &Operation) -> Vec<Bytes> {
-        let is_removed =
-            |key: &&Bytes| self.removed.contains_key(*key) && self.view.keyspace.get(key).is_none();
-        write.keys().filter(is_removed).cloned().collect()
+    /// Logs which keys of a write are new ones. The write has run on `view`, and is logged next.
+    pub(super) fn renew(&mut self, write: &Operation) {
+        for key in write.keys() {
+            if self.removed.contains(key) && self.view.keyspace.get(key).is_some() {
+                self.removed.remove(key);
+                let key = key.clone();
+                let delete = Operation::Delete { key, if_version: None, return_previous: false };
+                let delete = delete.named(Some(Event::Renewed));
+                self.whole.iter_mut().for_each(|whole| drop(whole.operate(&delete)));
+                let delete = TxnOperation::Write(delete);
+                self.digest.add(&delete, &Outcome::Deleted { existed: false, previous: None });
+                self.write_set.push(delete);
+            }
+        }
     }
 
-    /// Logs that these keys, as far as the next write creates them, are new ones.
-    pub(super) fn renew(&mut self, removed: Vec<Bytes>) {
-        for key in removed.into_iter().filter(|key| self.view.keyspace.get(key).is_some()) {
-            let delete = Operation::Delete { key, if_version: None, return_previous: false };
-            let write = TxnOperation::Write(delete.named(Some(Event::Renewed)));
-            self.digest.add(&write, &Outcome::Deleted { existed: false, previous: None });
-            self.write_set.push(write);
-        }
+    /// Follows a rollback of these writes.
+    pub(super) fn restore_removed(&mut self, undone: &[TxnOperation]) {
+        let renewed = undone.iter().filter_map(TxnOperation::write);
+        let renewed =
+            renewed.filter(|one| matches!(one, Operation::Named { event: Event::Renewed, .. }));
+        self.removed.extend(renewed.flat_map(Operation::keys).cloned());
+        self.removed.retain(|key| self.view.keyspace.get(key).is_none());
     }
 }

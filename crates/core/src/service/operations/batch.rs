@@ -10,7 +10,7 @@
 //! visit: apply [stops](crate::state::STOPPING_LEVEL) a command that has done enough. `executor`
 //! then sends the rest again, and splits a group whose command is refused as a whole.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -112,6 +112,10 @@ pub(crate) struct Writes {
     bytes: usize,
     /// The most bytes that a Take may return.
     pub(crate) take_room: usize,
+    /// The keys that it deletes, and whether it writes one of them again. With reads, the command
+    /// is a transaction, in which such a key would not become young.
+    deleted: HashSet<Bytes>,
+    recreates: bool,
 }
 
 impl RequestBatch {
@@ -321,6 +325,8 @@ impl Writes {
             reads: None,
             bytes: 0,
             take_room: usize::MAX,
+            deleted: HashSet::new(),
+            recreates: false,
         }
     }
 
@@ -334,7 +340,17 @@ impl Writes {
     fn push(&mut self, operation: Operation) {
         self.size += 1;
         self.bytes += operation.payload_bytes();
+        self.recreates |= self.is_recreated_by(&operation);
+        if let Operation::Delete { key, .. } = &operation {
+            self.deleted.insert(key.clone());
+        }
         self.operations.push(BatchItem::Write(operation));
+    }
+
+    fn is_recreated_by(&self, write: &Operation) -> bool {
+        !self.deleted.is_empty()
+            && !matches!(write, Operation::Delete { .. })
+            && write.keys().any(|key| self.deleted.contains(key))
     }
 
     /// Whether further operations can join the command: it has no session, its first operation may
@@ -352,7 +368,7 @@ impl Writes {
     /// Whether an operation can join the command without exceeding the limits of a batch.
     fn have_room_for(&self, operation: &Operation) -> bool {
         may_join(operation)
-            && !(is_txn(operation) && self.reads.is_some())
+            && !(self.reads.is_some() && (is_txn(operation) || self.is_recreated_by(operation)))
             && self.are_joinable()
             && self.bytes + operation.payload_bytes() <= MAX_BATCH_BYTES
     }
@@ -360,6 +376,7 @@ impl Writes {
     fn have_room_for_read(&self, read: &ReadKeys) -> bool {
         self.are_joinable()
             && !self.have_txns()
+            && !self.recreates
             && self.reads.is_none_or(|reads| reads == read.consistency)
             && self.bytes + read.read.key_bytes() <= MAX_BATCH_BYTES
             && self.size + read.read.keys().len() <= MAX_BATCH_OPERATIONS

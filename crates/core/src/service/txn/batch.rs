@@ -186,7 +186,6 @@ impl Lanes {
             self.used[usize::from(next.txn.is_expensive)] += ended - started;
             match done {
                 Ok(answer) => {
-                    optimistic.end_part();
                     answered += answer.len();
                     ran.push_back((next, answer));
                 }
