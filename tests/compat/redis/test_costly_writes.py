@@ -39,10 +39,14 @@ def beyond_the_allowance(nodes: Nodes) -> None:
     client = connect(nodes, (leader(nodes) + 1) % 3)
     many = client.pipeline().incr("count")
     for key in range(5):
-        client.set(key, VALUE)
-        many.setrange(key, 0, "changed")
+        many.setrange(key, len(VALUE) - 1, "x")
     assert refusal(many.execute).endswith("split it")
-    assert client.get("count") is None and client.get(0) == VALUE
+    assert client.get("count") is None and not client.exists(0)
+    # A change of a stored value copies only its page.
+    for key in range(5):
+        client.set(key, VALUE)
+        many.setrange(key, 0, VALUE[:7])
+    assert many.execute() == [len(VALUE)] * 5
     for key in range(5):
         many.expire(key, 900).copy(key, "copy").rename("copy", f"new:{key}")
     assert all(many.execute()) and client.get("new:4") == VALUE and client.ttl("new:4") > 0
@@ -150,7 +154,7 @@ def lowered_limit(nodes: Nodes) -> None:
     restart_with(nodes, 256)
     client = connect(nodes, leader(nodes))
     assert client.pipeline().expire("a", 900).expire("b", 900).execute() == [True, True]
-    assert refusal(lambda: client.setrange("b", 0, "x")).endswith("split it")
+    assert client.setrange("b", 0, "x") == sizes["b"]
     wiped = (leader(nodes) + 1) % 3
     nodes.kill(wiped)
     shutil.rmtree(nodes.home / f"data-{wiped}")
