@@ -45,6 +45,7 @@ async fn scripts_wait_for_no_round_trips_of_others() {
 }
 
 /// A follower's client publishes, while the leader always has other messages on their way to it.
+/// Like any write there, that takes a round trip to the leader, and one for the commit.
 async fn publisher(cluster: &Cluster, leader: usize) {
     const PUBLISH: &[&str] = &["PUBLISH", "news", "hello"];
     let (mut other, mut client) =
@@ -63,7 +64,7 @@ async fn publisher(cluster: &Cluster, leader: usize) {
         }
     };
     tokio::select! {
-        () = measure => assert_round_trips("PUBLISH at a follower", times, 1.3),
+        () = measure => assert_round_trips("PUBLISH at a follower", times, 2.3),
         () = others => {}
     }
 }
