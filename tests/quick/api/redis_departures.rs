@@ -83,7 +83,7 @@ async fn the_commands_of_a_client_that_has_gone_run_only_while_they_are_fresh() 
         // PING ends a batch.
         "APPEND a 1\r\nPING\r\nAPPEND marker old\r\n",
         &format!("{script} a\r\nPING\r\n{script} marker\r\n"),
-        "APPEND a 1\r\nMULTI\r\nAPPEND marker old\r\nEXEC\r\n",
+        "APPEND a 1\r\nPING\r\nMULTI\r\nAPPEND marker old\r\nEXEC\r\n",
         // More than one read takes.
         &format!("SET a 1\r\n{}SET marker 1\r\n", "PUBLISH news hello\r\n".repeat(500)),
     ] {
