@@ -7,7 +7,9 @@ use larder::proto::v1::{self as pb, Consistency};
 use tokio::{task::JoinSet, time::Instant};
 use tonic::Code;
 
-use crate::harness::{Cluster, Failure, Options, Rpc, converges, eventually, only, signal, timed};
+use crate::harness::{
+    Cluster, Failure, Options, Rpc, converges, eventually, only, signal, timed, timed_out,
+};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_secs(2);
@@ -85,6 +87,10 @@ async fn each_consistency_on_each_node() {
         let read = pb::ReadOptions { min_revision: after + 1000, ..options(Consistency::Local) };
         let short = Duration::from_millis(300);
         let failure = only(node).read("", "key", read, short).await.unwrap_err();
+        // The client's own timer was faster than the node's reply.
+        if failure.code == Code::Cancelled {
+            timed_out(failure);
+        }
         assert!(matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded), "{failure}");
     }
 }
