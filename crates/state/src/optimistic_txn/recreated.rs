@@ -41,6 +41,8 @@ impl OptimisticTxn {
         let renewed =
             renewed.filter(|one| matches!(one, Operation::Named { event: Event::Renewed, .. }));
         self.removed.extend(renewed.flat_map(Operation::keys).cloned());
-        self.removed.retain(|key| self.view.keyspace.get(key).is_none());
+        // `view` also lacks a key whose blind write is undone.
+        let (used, keys) = (&self.read_set, &self.view.keyspace);
+        self.removed.retain(|key| used.contains_key(key) && keys.get(key).is_none());
     }
 }
