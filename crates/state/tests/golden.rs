@@ -97,8 +97,11 @@ fn commands() -> Vec<(&'static str, Command)> {
     let (compares, then) =
         (vec![Compare { key: "a".into(), test }], vec![TxnOperation::Write(named)]);
     let watched = Operation::Txn(Txn { compares, then, ..Txn::default() });
+    let write = Box::new(delete(None, false));
+    let then = vec![TxnOperation::Write(Operation::Named { event: Event::Renewed, write })];
     let mut all = vec![
         ("command-txn-watched-named", Command::new(watched)),
+        ("command-txn-renewed", Command::new(Operation::Txn(Txn { then, ..Txn::default() }))),
         ("command-set", Command::new(set("key", "value"))),
         ("command-set-empty", Command::new(set("k", ""))),
         ("command-set-if-absent", Command::new(set_if("k", "v", Condition::IfAbsent))),

@@ -86,6 +86,20 @@ proptest! {
     }
 }
 
+#[test]
+fn a_recreated_key_takes_no_transaction_beyond_its_limit() {
+    let mut batch = copy(&machine_at(8));
+    let limit = batch.value_limit();
+    drop([set("a", "1"), delete("a")].map(|write| batch.write(write).unwrap()));
+    batch.end_command();
+    while batch.writes() < limit.txn_writes() - 1 {
+        batch.write(set("b", "1")).unwrap();
+    }
+    assert!(batch.write(set("a", "2")).is_err());
+    batch.write(set("b", "2")).unwrap();
+    assert_eq!(batch.into_txn().unwrap().then.len(), limit.txn_writes());
+}
+
 fn keys_of(machine: &Machine) -> Vec<Vec<u8>> {
     scan(machine).into_iter().map(|(key, _)| key).collect()
 }

@@ -239,9 +239,11 @@ impl OptimisticTxn {
             Operation::Overwrite { at, .. } => (*at as usize).saturating_sub(length),
             _ => 0,
         };
-        let written_bytes = self.written_bytes + operation.payload_bytes() + padding_bytes;
+        let (renewals, renewed_bytes) = self.renewals(&operation);
+        let written_bytes =
+            self.written_bytes + operation.payload_bytes() + padding_bytes + renewed_bytes;
         let (most, most_bytes) = self.write_limits();
-        if self.write_set.len() >= most || written_bytes > most_bytes {
+        if self.write_set.len() + renewals >= most || written_bytes > most_bytes {
             let (count, bytes) = (most as u64, most_bytes as u64);
             return Err(Rejection::WriteTooLarge { count, bytes }.into());
         }

@@ -19,6 +19,12 @@ impl OptimisticTxn {
         }
     }
 
+    /// The most deletions that [`Self::renew`] logs for a write, and their bytes.
+    pub(super) fn renewals(&self, write: &Operation) -> (usize, usize) {
+        let removed = write.keys().filter(|key| self.removed.contains(*key));
+        removed.fold((0, 0), |(count, bytes), key| (count + 1, bytes + key.len()))
+    }
+
     /// Logs which keys of a write are new ones. The write has run on `view`, and is logged next.
     pub(super) fn renew(&mut self, write: &Operation) {
         for key in write.keys() {

@@ -203,6 +203,8 @@ mod tests {
         assert_eq!(interval_after(LARGE_BYTES, counts), 31);
         assert_eq!(interval_after(MAX_MEMORY / 16, counts), 7);
         assert_eq!(interval_after(MAX_MEMORY / 4, counts), LEAST_STEP as u32);
+        let grows = "local s = ... for n = 1, 6 do s = s .. s end for n = 1, 1000 do end";
+        assert_eq!(interval_after(LARGE_BYTES, grows), LEAST_STEP as u32);
     }
 
     #[test]
