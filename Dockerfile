@@ -33,7 +33,7 @@ FROM manifests AS quick
 # Compiles the dependencies with empty crates, in a layer that source changes do not invalidate.
 RUN for crate in . clients/rust crates/*; do mkdir "$crate/src" && touch "$crate/src/lib.rs"; done \
     && echo 'fn main() {}' > src/main.rs \
-    && cargo build --release --locked --bin larder
+    && cargo build --release --locked --bin larder --package larder
 
 # Cargo compares modification times, and the sources may be older than the empty crates.
 COPY proto/generated proto/generated
