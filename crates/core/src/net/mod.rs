@@ -11,6 +11,8 @@
 //! The DNS name of each node (`cluster::discovery`), and which connection gives way when there are
 //! too many ([`admission`](crate::admission)).
 
+mod closed;
+mod handshakes;
 mod http;
 mod http2;
 mod linger;
@@ -25,6 +27,7 @@ pub use larder_client::net::{
     SystemResolver, TableResolver, UnaryCall,
 };
 
+pub use closed::is_closed_by_peer;
 pub use http::{Handler, Http1, Http2, Protocol, http2_builder};
 pub use http2::{ClientHttp2, RequestBody};
 pub use one_task::InPlace;

@@ -24,6 +24,7 @@ use tokio::{
 
 use super::{
     Stream,
+    handshakes::Turn,
     http::Protocol,
     linger,
     tls::{self, PortTls},
@@ -180,7 +181,7 @@ async fn serve_connection<P: Protocol>(
 ) {
     let begun = tokio::select! {
         biased;
-        begun = negotiate_tls(stream, first_byte, connection, options) => begun,
+        begun = negotiate_tls::<P>(stream, first_byte, connection, options) => begun,
         () = connection.ended() => return,
     };
     match begun {
@@ -252,7 +253,7 @@ impl<E: Into<io::Error>> From<E> for Refused {
 
 /// Runs the TLS handshake if the first byte starts one. Otherwise returns the plain stream, if the
 /// port allows plain text.
-async fn negotiate_tls(
+async fn negotiate_tls<P: Protocol>(
     stream: TcpStream,
     first_byte: u8,
     connection: &Connection,
@@ -260,8 +261,16 @@ async fn negotiate_tls(
 ) -> Result<Stream, Refused> {
     match &options.tls {
         Some(tls) if PortTls::starts_handshake(first_byte) => {
-            let stream =
-                Box::pin(on_pool(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)))).await??;
+            let handshake = async {
+                // Members do not wait for clients.
+                if P::FOOTPRINT.is_none() {
+                    return timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await?;
+                }
+                // On the loop, because a move to the pool costs as much as accepting a connection.
+                let turn = Turn::of(&stream).await?;
+                on_pool(timeout(HANDSHAKE_TIMEOUT, turn.accept(tls, stream))).await?
+            };
+            let stream = Box::pin(handshake).await?;
             connection.uses_tls(tls::names(&stream), tls.is_of_node(&stream));
             Ok(stream)
         }

@@ -40,7 +40,7 @@ use tokio::{
 };
 
 use super::{
-    departure::{Departure, has_left_error, is_closed_by_peer},
+    departure::{Departure, has_left_error},
     ends::End,
     spares::Spares,
     unsent_pops::UnsentPops,
@@ -54,7 +54,7 @@ use crate::{
     error::{self, Error},
     execution::blocking::unsent::UnsentPop,
     memory::{self, SocketCharge},
-    net::Stream,
+    net::{Stream, is_closed_by_peer},
     node::{Node, clients::ClientHandle},
     planted::{self, Bug},
     protocol::reply::{Output, Version},
