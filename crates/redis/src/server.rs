@@ -136,6 +136,7 @@ async fn run(listeners: Listeners, deps: Deps, shutdown: BoxFuture<'static, ()>)
         consistency,
         connections: port.connections,
         topology: address.map(Topology::new),
+        lists: tokio::sync::Semaphore::new(client_command::MAX_LISTS),
         started: Instant::now(),
         rates: Rates::default(),
         peak_bytes: 0.into(),

@@ -9,12 +9,14 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::sync::SemaphorePermit;
 
 use super::{
     client_tracking,
     help::{self, other_subcommand},
 };
 use crate::{
+    admission::{ITEM_BYTES, offload},
     node::{Node, clients::ClientHandle, messages::invalidations::id_reply, pause::MAX_PAUSE},
     planning::command::Run,
     protocol::{
@@ -32,6 +34,8 @@ pub(crate) const CLIENT: &[u8] = b"client";
 const LIST_OF_ROLE: &str = "list-of-role";
 /// How long to wait for other members, which answer from memory.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(300);
+/// The most LISTs that a node runs at the same time.
+pub(crate) const MAX_LISTS: usize = 4;
 const NO_CLIENT: &str = "ERR No such client";
 
 /// How the subcommand runs.
@@ -125,6 +129,14 @@ fn client(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     }
 }
 
+/// Waits until a LIST may run. Its reply is built before its size is known, so only a few at once.
+pub(crate) async fn turn_to_list<'a>(
+    node: &'a Node,
+    arguments: &Arguments,
+) -> Option<SemaphorePermit<'a>> {
+    if subcommand(arguments) == "list" { node.lists.acquire().await.ok() } else { None }
+}
+
 /// Runs an administrator's LIST, KILL or UNBLOCK on the other nodes, and merges their answers into
 /// this node's `reply`: lists are joined, and counts are added. Unreachable nodes are left out.
 /// Other roles do so only for LIST.
@@ -166,14 +178,10 @@ pub(crate) async fn merge_member_replies(
 pub(crate) fn for_member(node: &Node, arguments: &Arguments) -> Option<Vec<Bytes>> {
     let (name, options) = (subcommand(arguments.get(..2)?), &arguments[2..]);
     let answer = match name.as_str() {
-        "list" => {
-            let found = listed(options).ok()?.find_all(node);
-            found.iter().map(|peer| peer.describe(&node.access)).collect()
-        }
+        "list" => describe(node, &listed(options).ok()?.find_all(node)),
         LIST_OF_ROLE => {
             let (role, options) = options.split_first()?;
-            let found = listed(options).ok()?.find_of_role(node, role);
-            found.iter().map(|peer| peer.describe(&node.access)).collect()
+            describe(node, &listed(options).ok()?.find_of_role(node, role))
         }
         "kill" => {
             let found = killed(options).ok()?.0.find_all(node);
@@ -271,8 +279,12 @@ impl Filter {
 }
 
 fn list(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
-    let found = listed(options)?.find(client);
-    Ok(Reply::text(found.iter().map(|peer| peer.describe(&client.node.access)).collect()))
+    Ok(Reply::text(describe(&client.node, &listed(options)?.find(client))))
+}
+
+fn describe(node: &Node, clients: &[Arc<ClientHandle>]) -> String {
+    let lines = clients.iter().map(|peer| peer.describe(&node.access));
+    offload(clients.len() * ITEM_BYTES, || lines.collect())
 }
 
 /// The options of CLIENT LIST.

@@ -259,7 +259,11 @@ impl Handler<'_> {
                 if !self.begin().await? {
                     return Ok(None);
                 }
-                let reply = run(&mut self.client, arguments);
+                let node = Arc::clone(&self.node);
+                // Kept until the reply has its memory.
+                let _turn = client_command::turn_to_list(&node, arguments).await;
+                let reply = self.wire.check_present().map_err(Reply::from);
+                let reply = reply.and_then(|()| run(&mut self.client, arguments));
                 let reply =
                     client_command::merge_member_replies(&self.client, arguments, reply).await;
                 self.answer(reply.unwrap_or_else(|error| error)).await?;

@@ -73,6 +73,8 @@ pub(crate) struct Node {
     pub(crate) channels: Arc<Channels>,
     pub(crate) notifications: Arc<Notifications>,
     pub(crate) clients: Clients,
+    /// Limits the replies to CLIENT LIST that are being built.
+    pub(crate) lists: tokio::sync::Semaphore,
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) wait_queues: Arc<WaitQueues>,
     pub(crate) pauses: Pauses,
