@@ -448,6 +448,7 @@ impl Server {
         }
         let routed = Routed::new(router);
         let ((raft, event_loop), probes) = (OwnThread::start_loop()?, OwnThread::start("probes")?);
+        peers.run_on(raft.handle().clone());
         let heartbeat = Heartbeat::start(raft.handle().clone());
         let view = NodeView::new(
             host.clone(),

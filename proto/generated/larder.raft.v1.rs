@@ -251,6 +251,9 @@ pub struct HelloResponse {
     /// How many more bytes of data the node's disk can hold.
     #[prost(uint64, optional, tag = "14")]
     pub disk_capacity_bytes: ::core::option::Option<u64>,
+    /// Whether the node has committed entries to apply, and has applied none for over a second.
+    #[prost(bool, tag = "15")]
+    pub is_stalled: bool,
 }
 impl ::prost::Name for HelloResponse {
     const NAME: &'static str = "HelloResponse";

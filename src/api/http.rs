@@ -16,10 +16,10 @@
 mod page;
 mod shards;
 
-use std::{sync::Arc, time::Duration};
+use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use bytes::Bytes;
-use futures::{FutureExt, future::BoxFuture};
+use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
@@ -28,11 +28,11 @@ use hyper::{
     server::conn::http1,
 };
 use hyper_util::rt::TokioTimer;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, sync::Mutex};
 
 use self::page::StatusPage;
 use crate::{
-    admission::{Connection, Heartbeat, PortGroup},
+    admission::{Connection, Heartbeat, PortGroup, event_loop::blocking},
     net::{self, Handler, Http1},
     observe::{Exposition, KeyspaceSample, Metrics, ReadCount},
     service::{Access, ClusterView, ReadinessCheck, Status},
@@ -40,6 +40,7 @@ use crate::{
     time::Clock,
 };
 
+const PROBES: [&str; 3] = ["/livez", "/startupz", "/readyz"];
 /// The check that passes once the local state is loaded.
 const STARTED: &str = "running";
 /// How long a client may take to send the head of a request.
@@ -64,6 +65,8 @@ pub struct Deps {
 struct Site {
     deps: Deps,
     page: StatusPage,
+    /// Held while a thread works on a request that is no probe. So a flood takes only one.
+    thread: Mutex<()>,
 }
 
 /// Serves the endpoints on a bound socket with up to `connections`, until `shutdown` is ready.
@@ -77,7 +80,8 @@ pub async fn serve(
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
     let (drain, group) = (Duration::from_secs(1), PortGroup::default());
     let options = net::PortOptions { tls: None, connections, drain, group };
-    let handler = Arc::new(SharedSite(Arc::new(Site { page: StatusPage::new(&deps), deps })));
+    let site = Site { page: StatusPage::new(&deps), deps, thread: Mutex::default() };
+    let handler = Arc::new(SharedSite(Arc::new(site)));
     net::serve(listener, options, Http1 { builder, handler }, shutdown).await;
 }
 
@@ -90,7 +94,13 @@ impl Handler for SharedSite {
 
     fn answer(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Self::Answer {
         let (site, connection) = (Arc::clone(&self.0), Arc::clone(connection));
-        async move { site.respond(&request, &connection).await }.boxed()
+        Box::pin(async move {
+            let answer = site.respond(&request, &connection);
+            match PROBES.contains(&request.uri().path()) {
+                true => answer.await,
+                false => site.beside_probes(answer).await,
+            }
+        })
     }
 }
 
@@ -101,6 +111,20 @@ fn wants_html(headers: &HeaderMap) -> bool {
 }
 
 impl Site {
+    /// Awaits work that may wait for the state's lock. Another thread answers the probes meanwhile.
+    async fn beside_probes<F: Future>(&self, work: F) -> F::Output {
+        let mut work = pin!(work);
+        loop {
+            let thread = self.thread.lock().await;
+            let polled = poll_fn(|cx| Poll::Ready(blocking(|| work.as_mut().poll(cx)))).await;
+            drop(thread);
+            match polled {
+                Poll::Ready(done) => return done,
+                Poll::Pending => futures::pending!(),
+            }
+        }
+    }
+
     async fn respond(
         &self,
         request: &Request<Incoming>,

@@ -259,6 +259,7 @@ mod tests {
             disk_capacity: None,
             disk_hangs: false,
             caught_up: true,
+            is_stalled: false,
             refused: refused.into(),
             seeds: Vec::new(),
             time: ClockSample { estimate: None, wall: UnixMillis(0) },

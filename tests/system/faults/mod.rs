@@ -13,6 +13,7 @@ mod large_values;
 pub mod leases;
 mod lost_pages;
 mod mix;
+mod paused_apply;
 mod replicas;
 mod rig;
 mod scenarios;

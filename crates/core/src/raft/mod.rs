@@ -99,6 +99,7 @@ pub use replication::turns::Turn;
 pub use storage::gaps::Gaps;
 pub use storage::replay::{Replayed, replay};
 pub use storage::state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
+pub(crate) use storage::summary::without_lock;
 pub use transactions::applied_messages::{AppliedMessages, Delivered};
 pub use transactions::committed_messages::{Committed, CommittedMessages};
 pub use transactions::deletions::{DeletionWatch, Deletions, WatchedWrites};

@@ -111,6 +111,8 @@ pub struct Node {
     /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).
     quorum_caught_up: Arc<AtomicBool>,
     lag: Mutex<LagDetector>,
+    /// When apply last made progress (`progress`).
+    progressed_at: Mutex<Instant>,
     /// On the leader, the names of the members whose disks hang, by Raft id.
     hung_disks: Mutex<BTreeMap<u64, String>>,
     /// A restarted node does not vote before this time.

@@ -38,7 +38,7 @@ use std::{
 
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::time::Instant;
+use tokio::{runtime::Handle, time::Instant};
 use tonic::{
     Status,
     transport::{Channel, Endpoint},
@@ -110,7 +110,7 @@ pub struct LocalNode {
 pub(crate) enum TrafficClass {
     /// Entries.
     Append,
-    /// Heartbeats, votes, Hello, read indexes, leader transfers: small and urgent.
+    /// Heartbeats, votes, Hello and read indexes: small and urgent. None waits for the state.
     Control,
     /// Whole snapshots.
     Snapshot,
@@ -118,8 +118,8 @@ pub(crate) enum TrafficClass {
     Replica,
     /// Clients' commands for the leader.
     Forward,
-    /// Messages that clients publish.
-    Publish,
+    /// All other calls, such as those of operators and of the Redis port.
+    Other,
 }
 
 /// The other nodes, as this one reaches them.
@@ -131,6 +131,8 @@ pub struct Peers {
     directory: Arc<dyn Directory>,
     resolver: Arc<dyn Resolver>,
     tls: OnceLock<DialTls>,
+    /// See [`Self::run_on`].
+    runtime: OnceLock<Handle>,
     /// When a call to the wrong node last closed the connections, by node name.
     misdirected: Arc<Mutex<HashMap<String, Instant>>>,
     /// By node name and class of traffic.
@@ -175,6 +177,7 @@ impl Peers {
             directory,
             resolver,
             tls: OnceLock::new(),
+            runtime: OnceLock::new(),
             misdirected: Arc::default(),
             connections: Mutex::default(),
             boots: KnownBoots::new(),
@@ -190,6 +193,12 @@ impl Peers {
     pub fn use_tls(&self, tls: DialTls) {
         // Only the start of the node sets it.
         let _ = self.tls.set(tls);
+    }
+
+    /// Runs the connections for heartbeats on this runtime. Otherwise each would run with its first
+    /// caller, which may be on a thread that requests can block.
+    pub fn run_on(&self, runtime: Handle) {
+        let _ = self.runtime.set(runtime);
     }
 
     /// This node's identity.
@@ -384,12 +393,14 @@ impl Peers {
             }
             // No commit waits for a read replica, so its transfer may outlast a short outage.
             TrafficClass::Replica => (BULK_KEEPALIVE, false),
-            TrafficClass::Control | TrafficClass::Publish => (KEEPALIVE, false),
+            TrafficClass::Control | TrafficClass::Other => (KEEPALIVE, false),
         };
         let connector = Connector::new(self.resolver.clone(), whereto)
             .or_where_seen(seen)
             .racing_unless(is_doubted)
             .with_tls(self.tls.get().cloned());
+        let _runtime =
+            self.runtime.get().filter(|_| class == TrafficClass::Control).map(Handle::enter);
         Ok(endpoint
             .http2_keep_alive_interval(KEEPALIVE)
             .keep_alive_timeout(timeout)

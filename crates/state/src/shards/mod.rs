@@ -78,6 +78,11 @@ impl Machine {
         self.shards.as_deref()
     }
 
+    /// The same, for a caller that keeps the table. Each change then makes a new one.
+    pub fn shared_shard_table(&self) -> Option<&std::sync::Arc<ShardTable>> {
+        self.shards.as_ref()
+    }
+
     /// The table that this shard sends to the others, with its present revision and settings.
     pub fn told(&self) -> Option<ShardTable> {
         let mut table = self.shard_table()?.clone();

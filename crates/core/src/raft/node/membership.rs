@@ -173,7 +173,7 @@ impl Node {
         }
         let effective = &metrics.membership_config;
         let at = *effective.log_id();
-        let (applied, _) = self.state().read().membership();
+        let applied = self.state().summary().membership;
         if at.map(|id| id.index) != applied.map(|at| at.index) {
             return None;
         }

@@ -36,6 +36,7 @@ use super::{
     tasks::{
         failover, first_timestamp, full_disk,
         lag::{self, LagDetector},
+        progress,
         read_lease::{self, OwnLease},
     },
 };
@@ -218,6 +219,7 @@ impl Node {
             majority_full,
             quorum_caught_up,
             lag: Mutex::new(LagDetector::new()),
+            progressed_at: Mutex::new(Instant::now()),
             voters_disk_capacity: u64::MAX.into(),
             removal_allowance: RemovalAllowance::default(),
             disk_refusals: 0.into(),
@@ -232,6 +234,7 @@ impl Node {
         node.write_founding_membership().await?;
         tokio::spawn(first_timestamp::run(Arc::downgrade(&node)));
         tokio::spawn(failover::run(Arc::downgrade(&node), streams_ended));
+        tokio::spawn(progress::run(Arc::downgrade(&node)));
         tokio::spawn(lag::run(Arc::downgrade(&node)));
         tokio::spawn(lag::measure_round_trips(Arc::downgrade(&node)));
         tokio::spawn(full_disk::run(Arc::downgrade(&node), node.votes_withheld_until));

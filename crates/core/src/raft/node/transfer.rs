@@ -87,7 +87,7 @@ impl Node {
     }
 
     /// The voters that may lead next, the most caught-up first. Never empty.
-    fn transfer_candidates(&self, name: &str) -> Result<Vec<NodeRef>> {
+    pub(super) fn transfer_candidates(&self, name: &str) -> Result<Vec<NodeRef>> {
         let metrics = self.metrics();
         let me = self.peers().local_node().raft_id;
         let voters = metrics.membership_config.voter_ids();

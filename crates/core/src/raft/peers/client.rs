@@ -246,7 +246,7 @@ impl<'a> MemberClient<'a> {
     /// `Invalid` if the leader rejects `name`, otherwise `Unavailable`.
     pub async fn transfer_leader(&self, name: &str) -> Result<NodeRef> {
         let request = pb::TransferLeaderRequest { header: self.header(), name: name.into() };
-        let channel = self.connection(TrafficClass::Control)?.channel.clone();
+        let channel = self.connection(TrafficClass::Other)?.channel.clone();
         // The leader limits the time of a transfer.
         let answer = self.received(peers::call(channel, &request).await);
         let id = answer.map_err(|status| match status.code() {
@@ -264,7 +264,7 @@ impl<'a> MemberClient<'a> {
     /// `Unavailable` if the member does not answer in time.
     pub async fn reads(&self, deadline: Instant) -> Result<Vec<(u32, ReadCount)>> {
         let request = pb::ReadsRequest { header: self.header() };
-        let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
+        let answer = self.ask(TrafficClass::Other, &request, deadline).await?;
         let count = |one: pb::KeyspaceReads| {
             let pb::KeyspaceReads { keyspace, hits, misses, cross_slot } = one;
             (keyspace, ReadCount { hits, misses, cross_slot })
@@ -281,7 +281,7 @@ impl<'a> MemberClient<'a> {
     pub async fn events(&self, from: Position, deadline: Instant) -> Result<Page> {
         let request =
             pb::EventsRequest { header: self.header(), since_ms: from.since.0, after: from.after };
-        let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
+        let answer = self.ask(TrafficClass::Other, &request, deadline).await?;
         let pb::EventsResponse { events, next, more } = answer;
         let read = |bytes: &Bytes| serde_json::from_slice::<Event>(bytes).ok();
         Ok(Page { events: events.iter().filter_map(read).collect(), next, more })
@@ -293,7 +293,7 @@ impl<'a> MemberClient<'a> {
     /// `Unavailable` if it does not answer in time, or refuses a call for the leader.
     pub async fn publish(&self, call: MessageCall, deadline: Instant) -> Result<Vec<Tagged>> {
         let request = pb::PublishRequest { header: self.header(), ..call.into() };
-        self.ask(TrafficClass::Publish, &request, deadline).await.map(Into::into)
+        self.ask(TrafficClass::Other, &request, deadline).await.map(Into::into)
     }
 
     /// Sends an internal message to the member's Redis layer, and returns the answer. Both are
@@ -303,7 +303,7 @@ impl<'a> MemberClient<'a> {
     /// `Unavailable` if the member does not answer in time, or does not know the first word.
     pub async fn ask_redis(&self, words: Vec<Bytes>, deadline: Instant) -> Result<Vec<Bytes>> {
         let request = pb::RedisRequest { header: self.header(), words };
-        self.ask(TrafficClass::Publish, &request, deadline).await.map(|answer| answer.words)
+        self.ask(TrafficClass::Other, &request, deadline).await.map(|answer| answer.words)
     }
 
     /// Asks for the figures of the member's last hour, with the samples that ended after a time.
@@ -312,7 +312,7 @@ impl<'a> MemberClient<'a> {
     /// `Unavailable` if the member does not answer in time, or with too much.
     pub async fn figures(&self, after_ms: u64, deadline: Instant) -> Result<Figures> {
         let request = pb::FiguresRequest { header: self.header(), after_ms };
-        let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
+        let answer = self.ask(TrafficClass::Other, &request, deadline).await?;
         Some(&answer.figures)
             .filter(|figures| figures.len() <= MAX_FIGURES_BYTES)
             .and_then(|figures| serde_json::from_slice::<Figures>(figures).ok())
@@ -337,7 +337,7 @@ impl<'a> MemberClient<'a> {
             },
             timeout_ms: millis_left(deadline),
         };
-        let reply = self.call(TrafficClass::Control, &request, deadline).await?;
+        let reply = self.call(TrafficClass::Other, &request, deadline).await?;
         reply.map_err(|status| self.unavailable(&status))
     }
 

@@ -48,6 +48,8 @@ pub struct HelloAnswer {
     pub disk_hangs: bool,
     /// Whether it has a leader and does not lag behind it.
     pub caught_up: bool,
+    /// Whether its apply makes no progress at the moment.
+    pub is_stalled: bool,
     /// The reason why it refuses every other call of this node for good: `RETIRED`, `STALE_BOOT` or
     /// `CLONED`. Otherwise empty.
     pub refused: String,
@@ -109,6 +111,7 @@ pub async fn hello(peers: &Peers, name: &str) -> Result<HelloAnswer, String> {
         disk_capacity: answer.disk_capacity_bytes,
         disk_hangs: answer.disk_hangs,
         caught_up: answer.caught_up,
+        is_stalled: answer.is_stalled,
         refused: answer.refused,
         seeds: answer.seeds,
         active_shards: answer.active_shards,

@@ -97,7 +97,7 @@ impl Overdue {
             let mut wait = self.wait.lock();
             if let Some((needed, end)) = *wait {
                 let gives_up = self.disks_prevent_commits.load(SeqCst) && Instant::now() >= end;
-                let state = self.state.read();
+                let state = self.state.try_read()?;
                 if state.clock() < needed && state.is_due(needed) && !gives_up {
                     return None;
                 }

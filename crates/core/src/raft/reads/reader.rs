@@ -196,7 +196,8 @@ impl LeaderReads {
     /// the maintenance task proposes a tick.
     fn lacks_timestamp(&self, term: u64) -> bool {
         let (clock, state) = (self.peers.clock(), &self.state);
-        let is_due = || clock.estimate().is_some_and(|now| state.read().is_due(now));
+        let is_due_at = |now| state.try_read().is_none_or(|state| state.is_due(now));
+        let is_due = || clock.estimate().is_some_and(is_due_at);
         !clock.is_settled() || state.stamped_term() < term && is_due()
     }
 

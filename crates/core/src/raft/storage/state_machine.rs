@@ -30,13 +30,14 @@ use openraft::{
     entry::RaftEntry,
     storage::{EntryResponder, RaftStateMachine},
 };
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::{sync::watch, task::yield_now, time::Instant};
 
 use super::{
     freeing::Freeing,
     log::{MAX_APPEND_BYTES, PayloadReader},
-    oversized, restore,
+    oversized, pauses, restore,
+    summary::{Summary, assert_may_lock},
 };
 use crate::{
     admission::event_loop::{blocking_guests, lock},
@@ -81,6 +82,7 @@ threshold! {
 #[derive(Debug)]
 pub struct SharedState {
     machine: RwLock<Machine>,
+    summary: RwLock<Arc<Summary>>,
     /// The number of applied entries: the index of the last one, plus one.
     applied: watch::Sender<u64>,
     /// See [`Self::released`].
@@ -115,8 +117,10 @@ impl SharedState {
         let (machine, own_writes) = (RwLock::new(Machine::new()), OwnWrites::new());
         let (key_locks, applied_bytes) = (Arc::default(), Arc::default());
         let freeing = Freeing::new(Arc::clone(&applied_bytes));
+        let summary = RwLock::new(Arc::new(Summary::of(&machine.read())));
         Arc::new(Self {
             machine,
+            summary,
             applied,
             released,
             own_writes,
@@ -224,12 +228,29 @@ impl SharedState {
 
     /// Locks the machine for reading. Never hold the lock across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, Machine> {
+        assert_may_lock();
         // A panic in apply ends the node. Until then, reads may see an entry applied in part.
         lock(|time| self.machine.try_read_for(time), || self.machine.read())
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Machine> {
-        lock(|time| self.machine.try_write_for(time), || self.machine.write())
+    /// The same without waiting.
+    pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, Machine>> {
+        self.machine.try_read()
+    }
+
+    /// Some facts of the machine after its last change. Waits for no lock of the state.
+    pub(crate) fn summary(&self) -> Arc<Summary> {
+        Arc::clone(&self.summary.read())
+    }
+
+    /// Changes the machine under its lock.
+    fn change<T>(&self, change: impl FnOnce(&mut Machine) -> T) -> T {
+        let mut machine = lock(|time| self.machine.try_write_for(time), || self.machine.write());
+        let done = change(&mut machine);
+        if !self.summary.read().describes(&machine) {
+            *self.summary.write() = Arc::new(Summary::of(&machine));
+        }
+        done
     }
 
     /// Waits until the entry at `index` is applied.
@@ -264,7 +285,7 @@ impl SharedState {
     /// Waits until the state has its keys again, after the install of a snapshot.
     pub async fn wait_loaded(&self) {
         let mut applied = self.applied.subscribe();
-        while self.read().is_unloaded() {
+        while self.summary().is_unloaded {
             // The sender lives as long as self: waiting cannot fail.
             let _ = applied.changed().await;
         }
@@ -272,10 +293,8 @@ impl SharedState {
 
     /// Moves the next slice of the data to new allocations. Returns `false` at the end of the pass.
     pub fn defragment(&self, pass: &mut Defragmentation) -> bool {
-        let (old, released) = {
-            let mut machine = self.write();
-            (machine.defragment(pass), machine.take_released())
-        };
+        let (old, released) =
+            self.change(|machine| (machine.defragment(pass), machine.take_released()));
         self.release(released);
         old.map(|old| self.free(old)).is_some()
     }
@@ -409,7 +428,7 @@ impl StateMachine {
         if machine.feature_level() >= state::PUBLISH_LEVEL {
             self.shared.applied_messages.skip();
         }
-        let old = std::mem::replace(&mut *self.shared.write(), machine);
+        let old = self.shared.change(|present| std::mem::replace(present, machine));
         debug_assert!(
             old.is_unloaded() || old.last_applied().is_none(),
             "the data is in memory twice"
@@ -446,27 +465,26 @@ impl StateMachine {
         let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
         memory::return_free_pages();
-        let (outcomes, clock, released, garbage, messages) = {
-            let mut machine = self.shared.write();
-            let before = cfg!(debug_assertions).then(|| Progress::of(&machine));
+        let (outcomes, clock, released, garbage, messages) = self.shared.change(|machine| {
+            let before = cfg!(debug_assertions).then(|| Progress::of(machine));
             let begun = Instant::now();
-            watched.look(&machine);
-            let outcomes = change.apply(&mut machine);
-            watched.look(&machine);
+            watched.look(machine);
+            let outcomes = change.apply(machine);
+            watched.look(machine);
             self.shared.count_apply_time(begun.elapsed());
             if let Some(before) = before {
-                before.assert_kept_by(&machine);
+                before.assert_kept_by(machine);
             }
             let (released, garbage) = (machine.take_released(), machine.take_garbage());
-            self.shared.comparison.applied(&machine);
-            self.shared.digest_request.applied(&machine);
+            self.shared.comparison.applied(machine);
+            self.shared.digest_request.applied(machine);
             // Under the lock, so that a publisher that finds its revision can wait for them.
             let messages = machine.take_messages();
             if !messages.is_empty() && machine.feature_level() >= state::PUBLISH_LEVEL {
                 self.shared.applied_messages.add(messages.iter().flat_map(|(_, all)| all.logged()));
             }
             (outcomes, machine.clock(), released, garbage, messages)
-        };
+        });
         if let Some(late) = late {
             late.assert_refused(&outcomes);
         }
@@ -731,10 +749,7 @@ pub(crate) fn decode_snapshot(
 
 /// Frees the keys of the state, and decodes the snapshot that will replace it.
 fn unload_and_decode(shared: &SharedState, file: &SnapshotFile) -> io::Result<Machine> {
-    let (garbage, released) = {
-        let mut machine = shared.write();
-        (machine.unload(), machine.take_released())
-    };
+    let (garbage, released) = shared.change(|machine| (machine.unload(), machine.take_released()));
     shared.release(released);
     garbage.free(&mut || {});
     decode_snapshot(file, SnapshotDecoder::new(), |decoder| {
@@ -844,6 +859,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 memory::backpressure().await;
             }
             self.shared.applied_messages.wait_for_capacity().await;
+            pauses::take(|| self.shared.machine.write()).await;
             payloads.fill(&mut entry, entries.size_hint().0)?;
             let log_id = entry.log_id;
             let (change, bytes, steps) = catch_panic(|| self.prepare(entry))??;
@@ -980,7 +996,7 @@ impl SharedState {
     /// Applies an entry, without a node around the state.
     pub(crate) fn apply_alone(&self, entry: Entry) {
         let count = entry.log_id.index + 1;
-        Change::decode(entry).unwrap().apply(&mut self.write());
+        self.change(|machine| Change::decode(entry).unwrap().apply(machine));
         self.applied.send_replace(count);
     }
 }

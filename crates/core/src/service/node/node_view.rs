@@ -25,7 +25,9 @@ use crate::{
     history::{Kind, Page, Position},
     memory::{self, Level},
     observe::Figures,
-    raft::{MembershipRequest, Node, PeerHost, Peers, StateDigest, handshake, replay},
+    raft::{
+        MembershipRequest, Node, PeerHost, Peers, StateDigest, handshake, replay, without_lock,
+    },
     service::{
         Administration, AnswerRedis, ClusterView, Ctx, Deliver, FrozenState, Member, Messaging,
         PlacementDriver, PubSub, Published, ReadCounts, ReadinessCheck, Recovered, Router, RunTxns,
@@ -120,9 +122,45 @@ impl NodeView {
         self.waiting_for.borrow().clone().unwrap_or_else(|| "the node is reading its log".into())
     }
 
+    fn run_checks(&self) -> Vec<ReadinessCheck> {
+        let node = self.host.node();
+        let stopping = self.stopping.load(Ordering::Acquire);
+        let running = stopping.then(|| "the node is shutting down".to_string());
+        let member = node.is_none().then(|| self.waits_for());
+        let leader = match node {
+            Some(node) if node.live_leader().is_some() => None,
+            Some(_) => Some(self.leaderless.borrow().clone()),
+            None => Some("the node has not joined a cluster yet".to_string()),
+        };
+        let open = match node {
+            Some(node) if node.state().summary().is_open => None,
+            Some(_) => Some(
+                "not every seed has acknowledged an entry yet; start the missing seeds".to_string(),
+            ),
+            None => Some("the node has not joined a cluster yet".to_string()),
+        };
+        let mut checks = vec![
+            ReadinessCheck { name: "running", failing: running },
+            ReadinessCheck { name: "member", failing: member },
+            ReadinessCheck { name: "leader", failing: leader },
+            ReadinessCheck { name: "open", failing: open },
+            ReadinessCheck { name: "caught-up", failing: self.lag(node) },
+            ReadinessCheck { name: "disk", failing: node.and_then(|node| left_behind(node)) },
+            ReadinessCheck { name: "serving", failing: self.heartbeat.why_not_ready() },
+        ];
+        if let failing @ Some(_) = self.router.why_gated() {
+            checks.push(ReadinessCheck { name: "level", failing });
+        }
+        if self.router.are_several() {
+            let failing = self.router.why_not_ready();
+            checks.push(ReadinessCheck { name: "shards", failing });
+        }
+        checks
+    }
+
     /// Why the node has not caught up. At startup it must apply every committed entry once.
     fn lag(&self, node: Option<&Arc<Node>>) -> Option<String> {
-        if node.is_some_and(|node| node.state().read().is_unloaded()) {
+        if node.is_some_and(|node| node.state().summary().is_unloaded) {
             return Some("the node is installing a snapshot".into());
         }
         if let Some(node) = node.filter(|node| node.lags_behind_quorum()) {
@@ -225,7 +263,7 @@ impl ClusterView for NodeView {
 
     fn is_loading(&self) -> bool {
         self.host.node().is_none_or(|node| {
-            !node.leader_view().has_caught_up() || node.state().read().is_unloaded()
+            !node.leader_view().has_caught_up() || node.state().summary().is_unloaded
         })
     }
 
@@ -238,39 +276,7 @@ impl ClusterView for NodeView {
     }
 
     fn checks(&self) -> Vec<ReadinessCheck> {
-        let node = self.host.node();
-        let stopping = self.stopping.load(Ordering::Acquire);
-        let running = stopping.then(|| "the node is shutting down".to_string());
-        let member = node.is_none().then(|| self.waits_for());
-        let leader = match node {
-            Some(node) if node.live_leader().is_some() => None,
-            Some(_) => Some(self.leaderless.borrow().clone()),
-            None => Some("the node has not joined a cluster yet".to_string()),
-        };
-        let open = match node {
-            Some(node) if node.state().read().is_open() => None,
-            Some(_) => Some(
-                "not every seed has acknowledged an entry yet; start the missing seeds".to_string(),
-            ),
-            None => Some("the node has not joined a cluster yet".to_string()),
-        };
-        let mut checks = vec![
-            ReadinessCheck { name: "running", failing: running },
-            ReadinessCheck { name: "member", failing: member },
-            ReadinessCheck { name: "leader", failing: leader },
-            ReadinessCheck { name: "open", failing: open },
-            ReadinessCheck { name: "caught-up", failing: self.lag(node) },
-            ReadinessCheck { name: "disk", failing: node.and_then(|node| left_behind(node)) },
-            ReadinessCheck { name: "serving", failing: self.heartbeat.why_not_ready() },
-        ];
-        if let failing @ Some(_) = self.router.why_gated() {
-            checks.push(ReadinessCheck { name: "level", failing });
-        }
-        if self.router.are_several() {
-            let failing = self.router.why_not_ready();
-            checks.push(ReadinessCheck { name: "shards", failing });
-        }
-        checks
+        without_lock(|| self.run_checks())
     }
 
     fn members(&self) -> Vec<Member> {

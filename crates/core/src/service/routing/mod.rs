@@ -230,7 +230,7 @@ impl Router {
             return id;
         }
         // Another cluster has its table before it opens.
-        let is_open = || self.node().is_ok_and(|node| node.state().read().is_open());
+        let is_open = || self.node().is_ok_and(|node| node.state().summary().is_open);
         let is_first = self.configured.len() <= 1 || self.number == 0 && is_open();
         self.host.peers().cluster().filter(|_| is_first).map(|cluster| cluster.0)
     }
@@ -241,7 +241,7 @@ impl Router {
 
     /// Looks at the table that this node has applied; `None` if there is none.
     pub(super) fn with_table<T>(&self, look: impl FnOnce(&ShardTable) -> T) -> Option<T> {
-        self.host.node()?.state().read().shard_table().map(look)
+        self.host.node()?.state().summary().shard_table.as_deref().map(look)
     }
 
     /// The shard that has a keyspace, as far as this node knows.

@@ -48,6 +48,7 @@ pub(crate) fn answer(
         disk_capacity_bytes: node.map(|node| node.log().data_capacity()),
         disk_hangs: node.is_some_and(|node| node.log().hung_for().is_some()),
         caught_up: node.is_some_and(Node::is_caught_up),
+        is_stalled: node.is_some_and(Node::is_stalled),
         refused: String::new(),
         active_shards: 0,
         seeds: match binding {

@@ -232,7 +232,7 @@ impl PeerHost {
         let members = self.node().map(|node| node.effective_membership());
         let name_of = |id: &u64| members.as_ref()?.get_node(id).map(|node| node.name.as_str());
         let retired =
-            |id: u64| self.node().is_some_and(|node| node.state().read().retired().contains(&id));
+            |id: u64| self.node().is_some_and(|node| node.state().summary().retired.contains(&id));
         let header_check = self.header_check();
         let checked = Header::try_from(header).and_then(|header| {
             let known = |id: u64| match name_of(&id) {
@@ -278,7 +278,7 @@ impl PeerHost {
                 if (from.raft_id, &from.name) != (newcomer.raft_id, &newcomer.name) {
                     return Err(Refusal::Malformed("a node may ask to join only for itself"));
                 }
-                let needed = self.node().map_or(1, |node| node.state().read().feature_level());
+                let needed = self.node().map_or(1, |node| node.state().summary().feature_level);
                 if header.feature_level < needed {
                     return Err(Refusal::Outdated { offered: header.feature_level, needed });
                 }
@@ -298,7 +298,7 @@ impl PeerHost {
         if header.cluster.is_none() || header.cluster != self.peers.cluster() {
             return None;
         }
-        if node.state().read().retired().contains(&header.from.raft_id) {
+        if node.state().summary().retired.contains(&header.from.raft_id) {
             let (name, raft_id) = (header.from.name.clone(), header.from.raft_id);
             return Some(Refusal::Retired { name, raft_id }.reason());
         }

@@ -1,6 +1,6 @@
 //! The peer port: HTTP/2 for the calls of other nodes.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::poll_fn, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use hyper::{Request, Response, body::Incoming};
@@ -12,7 +12,7 @@ use crate::{
     admission::Connection,
     net::{self, Handler, Http2, PortOptions},
     proto::raft::peer_server::PeerServer,
-    raft::peers::lifeline::MAX_DELAY,
+    raft::{peers::lifeline::MAX_DELAY, storage::summary::without_lock},
 };
 
 /// How long a connection may be silent before a ping.
@@ -22,6 +22,10 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 /// h2 closes a connection whose unread small frames take half as much memory. That bounds the
 /// backlog of a stalled follower. The leader resumes after the last acknowledged entry.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+
+/// The unary calls that share a connection, and so a task, with heartbeats.
+const VITAL: [&str; 7] =
+    ["Hello", "Vote", "PreVote", "TimeoutNow", "ReadIndex", "Term", "ReadLease"];
 
 /// The address of the node that sent a request, as an extension of the request.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +57,13 @@ impl Handler for Peers {
 
     fn answer(&self, mut request: Request<Incoming>, connection: &Arc<Connection>) -> Self::Answer {
         request.extensions_mut().insert(Caller(connection.address()));
-        let answer = self.0.clone().call(request);
+        let method = request.uri().path().rsplit('/').next();
+        let is_vital = method.is_some_and(|method| VITAL.contains(&method));
+        let mut answer = self.0.clone().call(request);
+        let answer = poll_fn(move |cx| match is_vital {
+            true => without_lock(|| answer.poll_unpin(cx)),
+            false => answer.poll_unpin(cx),
+        });
         answer.map(|answer| answer.unwrap_or_else(|never: Infallible| match never {})).boxed()
     }
 }

@@ -369,7 +369,7 @@ impl peer_server::Peer for PeerService {
         let cluster_id =
             self.host.peers().cluster().map(|id| id.0.to_vec().into()).unwrap_or_default();
         if let MembershipRequest::Join { newcomer, .. } = &change
-            && node.state().read().retired().contains(&newcomer.raft_id)
+            && node.state().summary().retired.contains(&newcomer.raft_id)
         {
             return Ok(Response::new(pb::ChangeMemberResponse {
                 cluster_id,

@@ -31,6 +31,7 @@ use std::{
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
+use super::progress::STUCK;
 use crate::{raft::node::Node, state::has_quorum};
 
 /// How often a node looks at its disk, and a leader at those of the other members.
@@ -159,7 +160,7 @@ impl Node {
             since.is_none_or(|since| since.elapsed() >= CANDIDACY_DELAY_TIMEOUTS * timeout)
         };
         let disk_works = self.log.free_space_ok() && self.log.hung_for().is_none();
-        self.may_lead() && (disk_works || others_had_time())
+        self.may_lead() && (disk_works && self.stalled_for() < STUCK || others_had_time())
     }
 
     /// The ids and names of the members whose disks hang. Only the leader knows them.
