@@ -40,6 +40,12 @@ impl Redis {
         reply.map_err(|error| format!("{}: {error}", command.join(" ")))
     }
 
+    /// Sends a command, and does not wait for its reply.
+    pub async fn send(&mut self, command: &[&str]) -> std::io::Result<()> {
+        self.0.write_all(encode(command).as_bytes()).await?;
+        self.0.flush().await
+    }
+
     /// Sends commands as a pipeline, and returns their replies.
     pub async fn ask_all(
         &mut self,

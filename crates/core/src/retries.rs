@@ -43,8 +43,8 @@ pub fn checking<T>(
     QUESTION.scope(Question::default(), answering)
 }
 
-/// Asks whether another attempt may begin, after one that had no effect. Outside of [`checking`],
-/// it may.
+/// Asks whether an attempt may begin, after a wait or after one that had no effect. Outside of
+/// [`checking`], it may.
 pub(crate) async fn may_retry() -> Result<()> {
     if QUESTION.try_with(|question| question.is_asked.set(true)).is_ok() {
         yield_now().await;

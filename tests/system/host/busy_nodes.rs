@@ -16,7 +16,6 @@ use larder::{
     client::ClientKeys,
     net::{Connector, DialTls, redis_request},
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     sync::Semaphore,
@@ -28,6 +27,7 @@ use crate::{
     cgroup::Group,
     crowds::enable_tls,
     harness::{Installation, Node, PATIENCE, eventually},
+    overload::allow_many_files,
 };
 
 /// Twice the time after which a follower has surely begun an election.
@@ -91,8 +91,7 @@ impl Load {
     }
 
     pub async fn causes_no_election(self) {
-        let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+        allow_many_files();
         let groups = [(); 3].map(|()| Group::with_half_a_core().unwrap());
         let mut all = Installation::prepare(&[3], &["--redis-consistency=local"]);
         all.nodes_mut().zip(&groups).for_each(|(node, group)| node.wrapper = group.wrapper());

@@ -74,21 +74,30 @@ impl Group {
     /// A group in the version that has the CPU controller.
     pub fn with_half_a_core() -> Result<Self, String> {
         let (root, one) = (Version::Two.mount(), Path::new("/sys/fs/cgroup/cpu"));
-        // The default period of both versions is 100 ms.
-        let (version, path, quota) = match one.join("cpu.cfs_quota_us").exists() {
-            true => (Version::One, new_path(one), "cpu.cfs_quota_us"),
+        let (version, path) = match one.join("cpu.cfs_quota_us").exists() {
+            true => (Version::One, new_path(one)),
             false => {
                 let mut control = fs::File::options();
                 let control = control.write(true).open(root.join("cgroup.subtree_control"));
                 let enabled = control.and_then(|mut control| control.write_all(b"+cpu"));
                 enabled.map_err(|e| format!("cgroup v2 has no CPU controller for us: {e}"))?;
-                (Version::Two, new_path(root), "cpu.max")
+                (Version::Two, new_path(root))
             }
         };
         fs::create_dir(&path).map_err(|e| format!("{} cannot be made: {e}", path.display()))?;
         let group = Self { version, path };
-        fs::write(group.path.join(quota), "50000").map_err(|e| format!("{quota}: {e}"))?;
-        Ok(group)
+        group.set_quota(50).map(|()| group)
+    }
+
+    /// Gives a group of the CPU controller this percentage of a core.
+    pub fn set_quota(&self, percent: u32) -> Result<(), String> {
+        let file = match self.version {
+            Version::One => "cpu.cfs_quota_us",
+            Version::Two => "cpu.max",
+        };
+        // The default period of both versions is 100 ms.
+        let micros = (1000 * percent).to_string();
+        fs::write(self.path.join(file), micros).map_err(|e| format!("{file}: {e}"))
     }
 
     /// In how many periods the group has used up its quota.

@@ -17,6 +17,7 @@ mod footprint;
 mod full_disk;
 mod full_memory;
 mod memory_limit;
+mod overload;
 mod power_cut;
 mod process_one;
 
@@ -106,6 +107,17 @@ fn main() -> ExitCode {
         }),
     ];
     let quota = cgroup::Group::with_half_a_core().err();
+    trials.extend([
+        trial("overload::large_writes_of_clients_that_left_delay_nobody", &quota, || {
+            block_on(overload::large_writes_of_clients_that_left_delay_nobody())
+        }),
+        trial("overload::some_handshakes_of_a_storm_succeed", &quota, || {
+            block_on(overload::some_handshakes_of_a_storm_succeed())
+        }),
+        trial("overload::many_lists_of_many_clients_fit_into_memory", &None, || {
+            block_on(overload::many_lists_of_many_clients_fit_into_memory())
+        }),
+    ]);
     let wants_all = arguments.include_ignored;
     for load in busy_nodes::Load::ALL.into_iter().filter(|load| wants_all || load.is_sampled()) {
         let name = format!("busy_nodes::no_election_on_half_a_core::{load:?}");

@@ -34,7 +34,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::forwarding::{FENCED, Forwarder};
+use super::{
+    costly::CostlyWrites,
+    forwarding::{FENCED, Forwarder},
+};
 use crate::{
     admission::{ITEM_BYTES, offload},
     context::{POP_TIMEOUT, WriteDeadline},
@@ -85,6 +88,7 @@ pub struct ReplicatedCache {
     forward_large: Forwarder<EncodedCommand>,
     /// Held during a large write, so that this node encodes and sends one at a time.
     turn_of_large: Mutex<()>,
+    costly: CostlyWrites,
     /// For cheap transactions, and for expensive ones. A message is answered when its last
     /// transaction is.
     forward_txns: [Forwarder<NumberedTxn>; 2],
@@ -137,6 +141,7 @@ impl ReplicatedCache {
             forward_in_order: Forwarder::start_in_order(node.clone()),
             forward_large: Forwarder::start(node.clone()),
             turn_of_large: Mutex::default(),
+            costly: CostlyWrites::new(),
             node,
             forward,
             forward_optimistic,
@@ -401,7 +406,7 @@ impl ReplicatedCache {
     /// Whether the cluster has a feature level. Needs no lock once it has.
     fn has_level(&self, needed: u32) -> bool {
         if needed > self.level.load(Ordering::Relaxed) {
-            let level = self.node.state().read().feature_level();
+            let level = self.node.state().summary().feature_level;
             self.level.fetch_max(level, Ordering::Relaxed);
             return needed <= level;
         }
@@ -443,7 +448,8 @@ impl ReplicatedCache {
         })?;
         // The operations are in memory already, and are freed once the command is encoded.
         let more = cost.memory.saturating_sub(count * size_of::<Operation>());
-        wait_for_memory_in_turn(more, cost, deadline).await.map(|()| turn)
+        wait_for_memory_in_turn(more, cost, deadline).await?;
+        may_retry().await.map(|()| turn)
     }
 
     /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
@@ -505,9 +511,9 @@ impl ReplicatedCache {
 /// Why a node serves no application at the feature level of its state. `None` if it does, and
 /// before its cluster is open: a new cluster gets its level first.
 pub(crate) fn why_below_level(node: &Node) -> Option<String> {
-    let (machine, needed) = (node.state().read(), min_serving_level());
-    let level = machine.feature_level();
-    (machine.is_open() && level < needed).then(|| {
+    let (summary, needed) = (node.state().summary(), min_serving_level());
+    let level = summary.feature_level;
+    (summary.is_open && level < needed).then(|| {
         format!(
             "this node has applied feature level {level}, and serves no application below level \
              {needed}; the level rises once all members of all shards run this release, so upgrade \
@@ -596,7 +602,7 @@ impl Cache for ReplicatedCache {
         self.check(&command, &cost)?;
         let deadline = deadline_to_commit(ctx)?;
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
-        let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
+        let turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
             true => {
                 let turn = self.turn_to_send(count, &cost, deadline.begin_by);
                 Some(giving_way(&cost, turn).boxed().await?)
@@ -604,9 +610,17 @@ impl Cache for ReplicatedCache {
             false => None,
         };
         command = stage(self, command, ctx).await?;
+        let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_retryable());
+        let overlap = self.node.peers().round_trips().overlap();
+        // Pops keep their order, and the leader may hold keys for an optimistic transaction.
+        let _costly = match CostlyWrites::weight(cost.steps, bytes, overlap) {
+            Some(weight) if turn.is_none() && !ctx.in_order && !is_optimistic => {
+                Some(self.costly.turn(weight, deadline.begin_by).boxed().await?)
+            }
+            _ => None,
+        };
         let expected = cost.returned_values + cost.returned_elements;
         let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
-        let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_retryable());
         // Only a write from another shard has a number already. It must stay within that term.
         let only_term = command.number.map(|caller| caller.term);
         loop {
