@@ -100,6 +100,20 @@ fn a_recreated_key_takes_no_transaction_beyond_its_limit() {
     assert_eq!(batch.into_txn().unwrap().then.len(), limit.txn_writes());
 }
 
+/// BullMQ deletes seven keys for each job that it drains, and most of them are missing.
+#[test]
+fn a_command_deletes_more_missing_keys_than_it_may_write() {
+    let mut batch = copy(&machine_at(8));
+    for _ in 0..batch.value_limit().txn_writes() {
+        batch.write(delete("missing")).unwrap();
+    }
+    batch.write(set("a", "1")).unwrap();
+    batch.end_command();
+    let before = batch.writes();
+    batch.write(delete("queue")).unwrap();
+    assert_eq!(batch.writes(), before + 1, "a node with a pop must see the deletion");
+}
+
 fn keys_of(machine: &Machine) -> Vec<Vec<u8>> {
     scan(machine).into_iter().map(|(key, _)| key).collect()
 }

@@ -267,8 +267,10 @@ impl OptimisticTxn {
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         // A write without effect is not logged. A blind write always is: its key is not compared,
         // so the write may have an effect in apply. So is a deletion, which keeps popped jobs from
-        // going back into a drained queue.
+        // going back into a drained queue. But a script may delete more missing keys than it could
+        // write, so that ends after many writes of one command.
         let deletes = matches!(operation, Operation::Delete { if_version: None, .. })
+            && self.write_set.len() - self.settled_writes < MANY_WRITES
             && self.event.is_none()
             && self.view.feature_level >= EVENTS_LEVEL;
         if has_changed || is_blind_write || deletes {
