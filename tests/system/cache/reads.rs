@@ -67,14 +67,10 @@ async fn each_consistency_on_each_node() {
             client.read("", "key", read, PATIENCE).await.unwrap()
         });
     }
-    eventually("local reads to be stale", PATIENCE, async || {
-        for node in &cluster.nodes {
-            let read = value(&only(node), options(Consistency::Local)).await;
-            assert_eq!(read.unwrap(), "before");
-        }
-        Ok(())
-    })
-    .await;
+    for node in &cluster.nodes {
+        let local = pb::ReadOptions { min_revision: before, ..options(Consistency::Local) };
+        assert_eq!(value(&only(node), local).await.unwrap(), "before");
+    }
     assert!(waiting.try_join_next().is_none(), "no node has that revision yet");
     let after = set(&cluster.client(1), "after").await.unwrap();
     assert_eq!(after, before + 1);

@@ -3,13 +3,20 @@
 use std::{fs, time::Duration};
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::harness::{Cluster, Options, PATIENCE, assert_in_time, converges, eventually};
 
 /// The files of `crates/core/src/raft/storage/pauses.rs`.
 const PAUSES: [&str; 2] = ["lock", "apply"];
 const PROBES: [&str; 3] = ["/livez", "/startupz", "/readyz"];
+
+/// The pace of each kind of request.
+fn pace() -> Interval {
+    let mut pace = interval(Duration::from_millis(250));
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pace
+}
 
 async fn start() -> Cluster {
     let mut cluster = Cluster::prepare(&Options::default());
@@ -33,14 +40,14 @@ async fn paused(cluster: &Cluster, pause: &str, nodes: &[usize], work: impl Futu
     let file = |ordinal: &usize| cluster.home().join(format!("p{ordinal}/{pause}"));
     nodes.iter().for_each(|ordinal| fs::write(file(ordinal), "").unwrap());
     let ask = async |(ordinal, request): (usize, &str)| {
-        let client = cluster.client(ordinal);
+        let (client, mut pace) = (cluster.client(ordinal), pace());
         loop {
             match request {
                 "set" => drop(client.set("key", "value").await),
                 "status" => drop(client.status().await),
                 path => drop(cluster.nodes[ordinal].http(path).await),
             }
-            sleep(Duration::from_millis(200)).await;
+            pace.tick().await;
         }
     };
     let requests = |node| ["set", "status", "/status.json", "/metrics"].map(|one| (node, one));
@@ -61,7 +68,7 @@ async fn paused(cluster: &Cluster, pause: &str, nodes: &[usize], work: impl Futu
 
 /// Sends all probes to all nodes for this time.
 async fn probe(cluster: &Cluster, time: Duration) {
-    let end = Instant::now() + time;
+    let (end, mut pace) = (Instant::now() + time, pace());
     while Instant::now() < end {
         for (node, path) in cluster.nodes.iter().flat_map(|node| PROBES.map(|path| (node, path))) {
             let begun = Instant::now();
@@ -69,7 +76,7 @@ async fn probe(cluster: &Cluster, time: Duration) {
             assert_in_time(path, begun.elapsed(), Duration::from_secs(1));
             assert!(reply.unwrap().0 == 200 || path == "/readyz");
         }
-        sleep(Duration::from_millis(250)).await;
+        pace.tick().await;
     }
 }
 
@@ -90,7 +97,7 @@ async fn a_leader_gives_way_after_ten_seconds_unless_all_are_paused() {
     let cluster = start().await;
     for pause in PAUSES {
         let first = term(&cluster).await;
-        paused(&cluster, pause, &[0, 1, 2], sleep(Duration::from_secs(13))).await;
+        paused(&cluster, pause, &[0, 1, 2], probe(&cluster, Duration::from_secs(13))).await;
         assert_eq!(term(&cluster).await, first, "{pause} of all");
 
         let leader = cluster.leader().await;

@@ -12,7 +12,7 @@ use larder::net::{Connector, DialTls};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, MissedTickBehavior, interval, timeout, timeout_at},
 };
 
 use crate::{
@@ -40,10 +40,16 @@ async fn start_slow(all: &mut Installation, percent: u32) -> Vec<Group> {
     groups
 }
 
-/// Lets clients repeat an attempt until `end`. Each gives up after [`TIMEOUT`].
+/// Lets clients repeat an attempt until `end`, at most four times in a second. Each gives up
+/// after [`TIMEOUT`].
 async fn impatient(clients: usize, end: Instant, attempt: impl AsyncFn(usize)) {
-    let client = async |number| loop {
-        let _ = timeout(TIMEOUT, attempt(number)).await;
+    let client = async |number| {
+        let mut pace = interval(TIMEOUT / 4);
+        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            pace.tick().await;
+            let _ = timeout(TIMEOUT, attempt(number)).await;
+        }
     };
     drop(timeout_at(end, join_all((0..clients).map(client))).await);
 }
@@ -85,8 +91,6 @@ pub async fn some_handshakes_of_a_storm_succeed() {
         {
             served.set(served.get() + usize::from(begun > backlog_is_full));
         }
-        // No client connects more than four times in a second.
-        sleep_until(begun + TIMEOUT / 4).await;
     })
     .await;
     println!("{} clients were served in {OVERLOAD:?}", served.get());
