@@ -17,6 +17,10 @@ use crate::error::{Error, Result};
 #[derive(Default)]
 struct Question {
     is_asked: Cell<bool>,
+    /// How many writes the request has made, each with any number of attempts.
+    writes: Cell<usize>,
+    /// Whether the first write was refused before it began.
+    is_cancelled: Cell<bool>,
     refusal: OnceCell<Box<Error>>,
 }
 
@@ -43,12 +47,65 @@ pub fn checking<T>(
     QUESTION.scope(Question::default(), answering)
 }
 
-/// Asks whether an attempt may begin, after a wait or after one that had no effect. Outside of
-/// [`checking`], it may.
+/// Awaits a request. If it `continues` a command, the earlier part counts as a write.
+pub fn continuing<F: Future>(
+    mut continues: bool,
+    mut request: Pin<&mut F>,
+) -> impl Future<Output = F::Output> {
+    poll_fn(move |cx| {
+        if std::mem::take(&mut continues) {
+            drop(note_write());
+        }
+        request.as_mut().poll(cx)
+    })
+}
+
+/// Counts a write of the present request. Refuses it if the first one could not begin.
+pub(crate) fn note_write() -> Result<()> {
+    let refusal = QUESTION.try_with(|question| {
+        question.writes.update(|count| count + 1);
+        question.refusal.get().filter(|_| question.is_cancelled.get()).cloned()
+    });
+    refusal.ok().flatten().map_or(Ok(()), |error| Err(*error))
+}
+
+/// Asks whether a write may begin after a wait. It may if the request has other writes, because a
+/// command that has begun is finished.
+pub(crate) async fn may_begin() -> Result<()> {
+    match QUESTION.try_with(|question| question.writes.get()) {
+        Ok(1) => may_retry().await.inspect_err(|_| QUESTION.with(|it| it.is_cancelled.set(true))),
+        _ => Ok(()),
+    }
+}
+
+/// Asks whether another attempt may begin, after one that had no effect. Outside of [`checking`],
+/// it may.
 pub(crate) async fn may_retry() -> Result<()> {
     if QUESTION.try_with(|question| question.is_asked.set(true)).is_ok() {
         yield_now().await;
     }
     let refusal = QUESTION.try_with(|question| question.refusal.get().cloned());
     refusal.ok().flatten().map_or(Ok(()), |error| Err(*error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_command_that_has_not_begun_is_refused_after_a_wait() {
+        for (continues, writes, is_refused) in
+            [(false, 1, true), (false, 2, false), (true, 1, false)]
+        {
+            let request = pin!(async {
+                (0..writes).for_each(|_| note_write().unwrap());
+                [may_begin().await.is_err(), note_write().is_err()]
+            });
+            let request = pin!(continuing(continues, request));
+            let refused = checking(request, || Err(Error::Shutdown)).await;
+            assert_eq!(refused, [is_refused; 2], "{continues}, {writes}");
+        }
+    }
 }

@@ -136,7 +136,7 @@ async fn run(listeners: Listeners, deps: Deps, shutdown: BoxFuture<'static, ()>)
         consistency,
         connections: port.connections,
         topology: address.map(Topology::new),
-        lists: tokio::sync::Semaphore::new(client_command::MAX_LISTS),
+        lists: crate::node::client_lists::ClientLists::new(),
         started: Instant::now(),
         rates: Rates::default(),
         peak_bytes: 0.into(),

@@ -111,8 +111,14 @@ fn main() -> ExitCode {
         trial("overload::large_writes_of_clients_that_left_delay_nobody", &quota, || {
             block_on(overload::large_writes_of_clients_that_left_delay_nobody())
         }),
+        trial("overload::a_long_deletion_of_a_client_that_left_is_whole", &quota, || {
+            block_on(overload::a_long_deletion_of_a_client_that_left_is_whole())
+        }),
         trial("overload::some_handshakes_of_a_storm_succeed", &quota, || {
             block_on(overload::some_handshakes_of_a_storm_succeed())
+        }),
+        trial("overload::no_handshake_of_a_patient_crowd_starves", &quota, || {
+            block_on(overload::no_handshake_of_a_patient_crowd_starves())
         }),
         trial("overload::many_lists_of_many_clients_fit_into_memory", &None, || {
             block_on(overload::many_lists_of_many_clients_fit_into_memory())

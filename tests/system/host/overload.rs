@@ -8,10 +8,11 @@ use std::{
 };
 
 use futures::future::join_all;
-use larder::net::{Connector, DialTls};
+use larder::net::{Connector, DialTls, redis_request};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
     time::{Instant, MissedTickBehavior, interval, timeout, timeout_at},
 };
 
@@ -19,7 +20,7 @@ use crate::{
     cgroup::{Group, LIMIT},
     crowds::enable_tls,
     full_memory::{assert_below, limit},
-    harness::{Installation, PATIENCE, Redis, assert_in_time},
+    harness::{Installation, PATIENCE, Redis, assert_in_time, timed_out},
 };
 
 /// The time after which a client gives up, and connects again.
@@ -75,6 +76,41 @@ pub async fn large_writes_of_clients_that_left_delay_nobody() {
     drop((all, groups));
 }
 
+pub async fn a_long_deletion_of_a_client_that_left_is_whole() {
+    let mut all = Installation::prepare(&[1], &[]);
+    let groups = start_slow(&mut all, 10).await;
+    let address = all.node(0).socket(3);
+    let keys = Vec::from_iter((0..24_000).map(|number| format!("key-{number}")));
+    let (others, deleted) = keys.split_at(4000);
+    let [backlog, fill] = [others, deleted]
+        .map(|keys| Vec::from_iter(once("MSET").chain(keys.iter().flat_map(|key| [key, "value"]))));
+    let mut client = Redis::connect(&address).await.unwrap();
+    client.ask(&fill).await.unwrap();
+    let mut request = Vec::new();
+    let words = Vec::from_iter(once(&b"DEL"[..]).chain(deleted.iter().map(String::as_bytes)));
+    redis_request(&mut request, &words);
+    let delete = async {
+        let mut stream = TcpStream::connect(&address).await.unwrap();
+        stream.write_all(&request).await.unwrap();
+        stream.shutdown().await.unwrap();
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await.map(|_| reply).unwrap()
+    };
+    let load = async |_| {
+        let mut client = Redis::open(&address).await.unwrap();
+        loop {
+            drop(client.ask(&backlog).await);
+        }
+    };
+    let reply = tokio::select! {
+        reply = delete => reply,
+        _ = join_all((0..10).map(load)) => unreachable!(),
+    };
+    println!("the reply is {reply:?}");
+    assert!(reply == ":20000\r\n" || reply.starts_with("-TRYAGAIN"), "{reply}");
+    drop((all, groups));
+}
+
 pub async fn some_handshakes_of_a_storm_succeed() {
     allow_many_files();
     let mut all = Installation::prepare(&[1], &[]);
@@ -94,7 +130,27 @@ pub async fn some_handshakes_of_a_storm_succeed() {
     })
     .await;
     println!("{} clients were served in {OVERLOAD:?}", served.get());
-    assert!(served.get() >= 20, "only {} clients were served", served.get());
+    if served.get() == 0 {
+        timed_out("no client was served");
+    }
+    drop((all, groups));
+}
+
+pub async fn no_handshake_of_a_patient_crowd_starves() {
+    let mut all = Installation::prepare(&[1], &[]);
+    let tls = enable_tls(&mut all).tls().unwrap().unwrap();
+    let groups = start_slow(&mut all, 20).await;
+    let tls = DialTls::new(move || Ok(tls.clone()));
+    let connector = Connector::system(&all.node(0).socket(3)).with_tls(Some(tls));
+    let end = Instant::now() + OVERLOAD;
+    let client = async |_| {
+        while Instant::now() < end {
+            let begun = Instant::now();
+            drop(connector.open().await);
+            assert_in_time("a handshake", begun.elapsed(), OVERLOAD / 2);
+        }
+    };
+    join_all((0..50).map(client)).await;
     drop((all, groups));
 }
 

@@ -1,29 +1,29 @@
-//! Lets the TLS handshakes of clients begin one at a time, the newest first.
+//! Lets the TLS handshakes of clients begin one at a time, mostly the newest first.
 //!
 //! The first step of a handshake takes most of its CPU time. In the order of arrival, a storm would
-//! delay each step until just before its client gives up, and no client would ever be served.
+//! delay each step until just before its client gives up, and no client would ever be served. In
+//! the opposite order, patient clients would starve. So every fourth turn goes to the oldest.
 
-use std::{
-    io,
-    pin::pin,
-    sync::atomic::{
-        AtomicBool,
-        Ordering::{Acquire, Release},
-    },
-    task::Poll,
-    time::Duration,
-};
+use std::{collections::VecDeque, io, mem, pin::pin, task::Poll, time::Duration};
 
 use futures::poll;
-use tokio::{net::TcpStream, sync::Notify, task::yield_now, time::timeout};
+use parking_lot::Mutex;
+use tokio::{net::TcpStream, sync::oneshot, task::yield_now, time::timeout};
 
 use super::{PortTls, Stream, is_closed_by_peer};
 
 /// How often a handshake that waits looks whether its client has left.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-static IS_TAKEN: AtomicBool = AtomicBool::new(false);
-static FREED: Notify = Notify::const_new();
+static QUEUE: Mutex<Queue> =
+    Mutex::new(Queue { waiting: VecDeque::new(), is_taken: false, turns: 0 });
+
+struct Queue {
+    waiting: VecDeque<oneshot::Sender<Turn>>,
+    /// Whether a [`Turn`] exists.
+    is_taken: bool,
+    turns: u8,
+}
 
 /// The permission to begin a handshake.
 pub(super) struct Turn(());
@@ -31,18 +31,24 @@ pub(super) struct Turn(());
 impl Turn {
     /// Waits for the turn. Fails if the client has left by then.
     pub(super) async fn of(socket: &TcpStream) -> io::Result<Self> {
-        let check_present = || match is_closed_by_peer(socket) {
-            true => Err(io::Error::other("its client has left before the handshake")),
-            false => Ok(()),
+        let (sender, mut turn) = oneshot::channel();
+        let was_taken = {
+            let mut queue = QUEUE.lock();
+            queue.waiting.push_back(sender);
+            mem::replace(&mut queue.is_taken, true)
         };
-        while IS_TAKEN.swap(true, Acquire) {
-            let mut freed = pin!(FREED.notified());
-            while timeout(PATIENCE, &mut freed).await.is_err() {
-                check_present()?;
+        if !was_taken {
+            drop(Self(()));
+        }
+        loop {
+            let waited = timeout(PATIENCE, &mut turn).await;
+            if is_closed_by_peer(socket) {
+                return Err(io::Error::other("its client has left before the handshake"));
+            }
+            if let Ok(turn) = waited {
+                return turn.map_err(io::Error::other);
             }
         }
-        let turn = Self(());
-        check_present().map(|()| turn)
     }
 
     /// Runs the handshake. The next one begins after its first step, and after all other tasks that
@@ -59,8 +65,17 @@ impl Turn {
 }
 
 impl Drop for Turn {
+    /// Passes the turn on.
     fn drop(&mut self) {
-        IS_TAKEN.store(false, Release);
-        FREED.notify_last();
+        let mut queue = QUEUE.lock();
+        queue.turns = (queue.turns + 1) % 4;
+        let take = if queue.turns == 0 { VecDeque::pop_front } else { VecDeque::pop_back };
+        while let Some(next) = take(&mut queue.waiting) {
+            match next.send(Self(())) {
+                Ok(()) => return,
+                Err(unsent) => mem::forget(unsent),
+            }
+        }
+        queue.is_taken = false;
     }
 }

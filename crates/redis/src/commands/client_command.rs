@@ -9,7 +9,6 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::sync::SemaphorePermit;
 
 use super::{
     client_tracking,
@@ -34,8 +33,6 @@ pub(crate) const CLIENT: &[u8] = b"client";
 const LIST_OF_ROLE: &str = "list-of-role";
 /// How long to wait for other members, which answer from memory.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(300);
-/// The most LISTs that a node runs at the same time.
-pub(crate) const MAX_LISTS: usize = 4;
 const NO_CLIENT: &str = "ERR No such client";
 
 /// How the subcommand runs.
@@ -129,12 +126,8 @@ fn client(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     }
 }
 
-/// Waits until a LIST may run. Its reply is built before its size is known, so only a few at once.
-pub(crate) async fn turn_to_list<'a>(
-    node: &'a Node,
-    arguments: &Arguments,
-) -> Option<SemaphorePermit<'a>> {
-    if subcommand(arguments) == "list" { node.lists.acquire().await.ok() } else { None }
+pub(crate) fn is_list(arguments: &Arguments) -> bool {
+    subcommand(arguments) == "list"
 }
 
 /// Runs an administrator's LIST, KILL or UNBLOCK on the other nodes, and merges their answers into
@@ -148,17 +141,24 @@ pub(crate) async fn merge_member_replies(
     let is_refused = matches!(&reply, Err(error) if *error != Reply::error(NO_CLIENT));
     let Node { access, cluster, .. } = &*client.node;
     let is_admin = access.is_admin(client.role());
-    if is_refused || !is_admin && subcommand(arguments) != "list" {
+    if is_refused || !is_admin && !is_list(arguments) {
         return reply;
     }
-    let (others, mut words) = (cluster.other_nodes(), arguments.to_vec());
+    let (mut others, mut words) = (cluster.other_nodes(), arguments.to_vec());
+    let lists = is_list(arguments).then_some(&client.node.lists);
+    others.retain(|member| lists.is_none_or(|lists| !lists.skips(member)));
     words[0] = Bytes::from_static(CLIENT);
     if !is_admin {
         words.splice(1..2, [LIST_OF_ROLE.into(), client.role_name().into()]);
     }
-    let asked =
-        others.iter().map(|member| cluster.ask_redis(member, words.clone(), MEMBER_TIMEOUT));
-    let answers = join_all(asked).await.into_iter().filter_map(|answer| answer.ok()?.pop());
+    let ask = async |member| {
+        let answer = cluster.ask_redis(member, words.clone(), MEMBER_TIMEOUT).await;
+        answer
+            .inspect_err(|_| lists.iter().for_each(|lists| lists.note_silence(member)))
+            .ok()?
+            .pop()
+    };
+    let answers = join_all(others.iter().map(ask)).await.into_iter().flatten();
     Ok(match reply {
         Ok(Reply::Text(format, text)) => {
             let all: Vec<_> = std::iter::once(text).chain(answers).collect();

@@ -7,6 +7,7 @@
 use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 
 use super::{
     Handler,
@@ -261,7 +262,8 @@ impl Handler<'_> {
                 }
                 let node = Arc::clone(&self.node);
                 // Kept until the reply has its memory.
-                let _turn = client_command::turn_to_list(&node, arguments).await;
+                let turn = client_command::is_list(arguments).then(|| node.lists.turn());
+                let _turn = OptionFuture::from(turn).await;
                 let reply = self.wire.check_present().map_err(Reply::from);
                 let reply = reply.and_then(|()| run(&mut self.client, arguments));
                 let reply =

@@ -21,6 +21,7 @@ use crate::{
     observe::RedisRoute,
     planning::plan::Plan,
     protocol::reply::Reply,
+    retries::continuing,
     session::{caller::ReadModifyWrite, client::ReadIndex},
     state::Right,
 };
@@ -300,18 +301,18 @@ impl Handler<'_> {
                     continue;
                 }
             }
-            let allowed = if is_in_command { self.check_unread() } else { self.may_begin() };
+            let goes_on = is_in_command && !self.wire.has_refused;
+            let allowed = if goes_on { self.check_unread() } else { self.may_begin() };
             if let Err(error) = allowed {
                 self.pipeline.refuse(group, &error);
             } else {
                 let (frontend, weight) = (&self.node.frontend, group.size());
                 let (pops, client) = (self.client.pops, &mut self.client);
-                self.wire
-                    .outlast(
-                        pops,
-                        pin!(self.pipeline.execute(group, client, frontend, &mut work, begun)),
-                    )
-                    .await;
+                {
+                    let run =
+                        pin!(self.pipeline.execute(group, client, frontend, &mut work, begun));
+                    self.wire.outlast(pops, pin!(continuing(is_in_command, run))).await;
+                }
                 // Large values divide a command into many groups, and local reads may never yield.
                 if self.pipeline.is_in_command() && pacing::is_over(weight) {
                     self.throttle().await;

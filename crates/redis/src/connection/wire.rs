@@ -129,6 +129,8 @@ pub(crate) struct Wire<'a> {
     /// ahead. The client may wait until the node reads.
     is_stuck: bool,
     departure: Departure,
+    /// Whether a command was refused while it ran, because the client had left.
+    pub(super) has_refused: bool,
     /// Why the client is lost, if it is.
     lost: Option<io::ErrorKind>,
     /// Boxed, to keep an idle connection small.
@@ -166,6 +168,7 @@ impl<'a> Wire<'a> {
             read_buffer_memory: None,
             is_stuck: false,
             departure: Departure::default(),
+            has_refused: false,
             lost: None,
             unsent_pops: None,
         }
@@ -495,7 +498,7 @@ impl<'a> Wire<'a> {
         &mut self,
         outcome: Pin<&mut impl Future<Output = T>>,
     ) -> impl Future<Output = T> {
-        retries::checking(outcome, || self.check_present())
+        retries::checking(outcome, || self.check_present().inspect_err(|_| self.has_refused = true))
     }
 
     /// Refuses a command, or its next attempt, if the client has left.

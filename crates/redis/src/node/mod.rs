@@ -10,6 +10,7 @@
 
 pub(super) mod catalog;
 pub(super) mod catalog_cache;
+pub(crate) mod client_lists;
 pub(super) mod clients;
 pub(super) mod command_stats;
 pub(super) mod costs;
@@ -73,8 +74,7 @@ pub(crate) struct Node {
     pub(crate) channels: Arc<Channels>,
     pub(crate) notifications: Arc<Notifications>,
     pub(crate) clients: Clients,
-    /// Limits the replies to CLIENT LIST that are being built.
-    pub(crate) lists: tokio::sync::Semaphore,
+    pub(crate) lists: client_lists::ClientLists,
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) wait_queues: Arc<WaitQueues>,
     pub(crate) pauses: Pauses,

@@ -12,7 +12,7 @@ use tokio::{
 use crate::{
     error::{Error, Result},
     observe::step,
-    retries::may_retry,
+    retries::may_begin,
     threshold,
 };
 
@@ -50,7 +50,7 @@ impl CostlyWrites {
         let why = "the write was still queued behind other large writes; try again";
         let permit = timeout_at(deadline, self.0.acquire_many(weight)).await;
         let permit = permit.map_err(|_| Error::DeadlineExceeded(why.into()))?;
-        may_retry().await?;
+        may_begin().await?;
         permit.map_err(|_| Error::Shutdown)
     }
 }

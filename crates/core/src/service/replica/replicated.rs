@@ -47,7 +47,7 @@ use crate::{
         Deletions, EncodedCommand, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult,
         WriteOutcome, error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
     },
-    retries::may_retry,
+    retries::{may_begin, may_retry},
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
         Answer, Applied, Command, Compare, Cost, FEATURE_LEVEL, Found, LONG_STEPS, MAX_BATCH_BYTES,
@@ -449,7 +449,7 @@ impl ReplicatedCache {
         // The operations are in memory already, and are freed once the command is encoded.
         let more = cost.memory.saturating_sub(count * size_of::<Operation>());
         wait_for_memory_in_turn(more, cost, deadline).await?;
-        may_retry().await.map(|()| turn)
+        may_begin().await.map(|()| turn)
     }
 
     /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
@@ -612,9 +612,10 @@ impl Cache for ReplicatedCache {
         command = stage(self, command, ctx).await?;
         let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_retryable());
         let overlap = self.node.peers().round_trips().overlap();
-        // Pops keep their order, and the leader may hold keys for an optimistic transaction.
+        // Pops and put-backs keep their order. The leader may hold keys for a transaction.
+        let must_not_wait = ctx.pops || ctx.puts_back || ctx.in_order || is_optimistic;
         let _costly = match CostlyWrites::weight(cost.steps, bytes, overlap) {
-            Some(weight) if turn.is_none() && !ctx.in_order && !is_optimistic => {
+            Some(weight) if turn.is_none() && !must_not_wait => {
                 Some(self.costly.turn(weight, deadline.begin_by).boxed().await?)
             }
             _ => None,

@@ -294,6 +294,9 @@ fn is_gone(written: &Result<Applied>) -> bool {
 // them.
 impl Cache for Routed {
     fn write<'a: 'f, 'f>(&'a self, command: Command, ctx: Ctx) -> BoxFuture<'f, Result<Applied>> {
+        if let Err(refusal) = crate::retries::note_write() {
+            return std::future::ready(Err(refusal)).boxed();
+        }
         match self.router.are_several() {
             true => self.write_anywhere(command, ctx).boxed(),
             false => self.router.call_local(|cache| cache.write(command, ctx)),
