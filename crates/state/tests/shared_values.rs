@@ -6,7 +6,7 @@ use larder_state::{
     Score, ScoreRule, Span, Take, TouchCondition, TtlChange, Txn, TxnOperation, ValueType, Wanted,
 };
 
-use crate::support::{apply_one, open_machine, set};
+use crate::support::{apply_one, open_machine, sections, set};
 
 const LARGE: usize = 10_000;
 
@@ -104,5 +104,17 @@ fn replies_share_large_elements() {
             });
             assert!(!first.is_empty() && first == second, "{operation:?}");
         }
+    }
+}
+
+/// A section may have the largest value, and so may the next one.
+#[test]
+fn a_decoder_keeps_no_section_with_keys() {
+    let mut machine = open_machine();
+    apply_one(&mut machine, set("key", "value"));
+    let mut decoder = larder_state::SnapshotDecoder::new();
+    for section in sections(&machine).iter().map(|section| Bytes::copy_from_slice(section)) {
+        decoder.push(section.clone()).unwrap();
+        assert!(section.is_unique(), "{section:?}");
     }
 }

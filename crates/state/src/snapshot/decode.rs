@@ -452,6 +452,8 @@ impl SnapshotDecoder {
             }
             self.last_entry = (id, place, key);
         }
+        // A slice would keep this section in memory beside the next one.
+        self.last_entry.2 = Bytes::copy_from_slice(&self.last_entry.2);
         Ok(())
     }
 
