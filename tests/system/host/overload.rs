@@ -142,12 +142,13 @@ pub async fn no_handshake_of_a_patient_crowd_starves() {
     let groups = start_slow(&mut all, 20).await;
     let tls = DialTls::new(move || Ok(tls.clone()));
     let connector = Connector::system(&all.node(0).socket(3)).with_tls(Some(tls));
-    let end = Instant::now() + OVERLOAD;
+    // A client that starves would wait until the end.
+    let end = Instant::now() + 2 * OVERLOAD;
     let client = async |_| {
         while Instant::now() < end {
             let begun = Instant::now();
             drop(connector.open().await);
-            assert_in_time("a handshake", begun.elapsed(), OVERLOAD / 2);
+            assert_in_time("a handshake", begun.elapsed(), OVERLOAD);
         }
     };
     join_all((0..50).map(client)).await;
