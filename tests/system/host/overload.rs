@@ -108,6 +108,10 @@ pub async fn a_long_deletion_of_a_client_that_left_is_whole() {
     };
     println!("the reply is {reply:?}");
     assert!(reply == ":20000\r\n" || reply.starts_with("-TRYAGAIN"), "{reply}");
+    groups[0].set_quota(100).unwrap();
+    let exists = Vec::from_iter(once("EXISTS").chain(deleted.iter().map(String::as_str)));
+    let left = if reply.starts_with(':') { "0" } else { "20000" };
+    assert_eq!(client.ask(&exists).await.unwrap(), left, "{reply}");
     drop((all, groups));
 }
 
@@ -147,7 +151,7 @@ pub async fn no_handshake_of_a_patient_crowd_starves() {
     let client = async |_| {
         while Instant::now() < end {
             let begun = Instant::now();
-            drop(connector.open().await);
+            connector.open().await.unwrap_or_else(|error| timed_out(error));
             assert_in_time("a handshake", begun.elapsed(), OVERLOAD);
         }
     };

@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use super::{
     client_tracking,
@@ -152,11 +153,14 @@ pub(crate) async fn merge_member_replies(
         words.splice(1..2, [LIST_OF_ROLE.into(), client.role_name().into()]);
     }
     let ask = async |member| {
+        let begun = Instant::now();
         let answer = cluster.ask_redis(member, words.clone(), MEMBER_TIMEOUT).await;
-        answer
-            .inspect_err(|_| lists.iter().for_each(|lists| lists.note_silence(member)))
-            .ok()?
-            .pop()
+        // A quick refusal may concern only this request, and delays no other list.
+        if let Some(lists) = lists.filter(|_| answer.is_err() && begun.elapsed() >= MEMBER_TIMEOUT)
+        {
+            lists.note_silence(member);
+        }
+        answer.ok()?.pop()
     };
     let answers = join_all(others.iter().map(ask)).await.into_iter().flatten();
     Ok(match reply {

@@ -13,13 +13,13 @@ use tokio::{
 use crate::error::NodeRef;
 
 const MAX_LISTS: usize = 4;
-/// For how long lists leave out a member that has not answered. Otherwise each would spend its turn
-/// on waiting.
+/// For how long lists leave out a member after a timeout. Otherwise each would spend its turn on
+/// waiting.
 const SILENCE: Duration = Duration::from_millis(500);
 
 pub(crate) struct ClientLists {
     turns: Semaphore,
-    /// When a member has last failed to answer, by its Raft id.
+    /// When a request to a member has last timed out, by its Raft id.
     silent: Mutex<HashMap<u64, Instant>>,
 }
 
