@@ -1,8 +1,9 @@
-//! Lets the TLS handshakes of clients begin one at a time, mostly the newest first.
+//! Lets the TLS handshakes of clients begin one at a time.
 //!
 //! The first step of a handshake takes most of its CPU time. In the order of arrival, a storm would
-//! delay each step until just before its client gives up, and no client would ever be served. In
-//! the opposite order, patient clients would starve. So every fourth turn goes to the oldest.
+//! delay each step until just before its client gives up, and no client would ever be served. So
+//! while clients give up, three of four turns go to the newest. The fourth keeps the oldest from
+//! starving.
 
 use std::{collections::VecDeque, io, mem, pin::pin, task::Poll, time::Duration};
 
@@ -15,14 +16,21 @@ use super::{PortTls, Stream, is_closed_by_peer};
 /// How often a handshake that waits looks whether its client has left.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-static QUEUE: Mutex<Queue> =
-    Mutex::new(Queue { waiting: VecDeque::new(), is_taken: false, turns: 0 });
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    waiting: VecDeque::new(),
+    is_taken: false,
+    has_given_up: false,
+    newest_turns: 0,
+});
 
 struct Queue {
     waiting: VecDeque<oneshot::Sender<Turn>>,
     /// Whether a [`Turn`] exists.
     is_taken: bool,
-    turns: u8,
+    /// Whether a client has left since the oldest last got the turn.
+    has_given_up: bool,
+    /// How many of the next turns go to the newest.
+    newest_turns: u8,
 }
 
 /// The permission to begin a handshake.
@@ -43,6 +51,7 @@ impl Turn {
         loop {
             let waited = timeout(PATIENCE, &mut turn).await;
             if is_closed_by_peer(socket) {
+                QUEUE.lock().has_given_up = true;
                 return Err(io::Error::other("its client has left before the handshake"));
             }
             if let Ok(turn) = waited {
@@ -68,8 +77,11 @@ impl Drop for Turn {
     /// Passes the turn on.
     fn drop(&mut self) {
         let mut queue = QUEUE.lock();
-        queue.turns = (queue.turns + 1) % 4;
-        let take = if queue.turns == 0 { VecDeque::pop_front } else { VecDeque::pop_back };
+        let take = if queue.newest_turns > 0 { VecDeque::pop_back } else { VecDeque::pop_front };
+        queue.newest_turns = match queue.newest_turns {
+            0 => 3 * u8::from(mem::take(&mut queue.has_given_up)),
+            left => left - 1,
+        };
         while let Some(next) = take(&mut queue.waiting) {
             match next.send(Self(())) {
                 Ok(()) => return,
