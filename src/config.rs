@@ -300,6 +300,16 @@ impl ServeConfig {
                 .or(machine.memory_limit_bytes),
             settings,
         };
+        if let Some((given, most)) = config.memory_limit_bytes.zip(machine.memory_limit_bytes)
+            && given > most
+        {
+            let [given, most] = [given, most].map(ByteSize);
+            return Err(Error::Invalid(format!(
+                "memory_limit = {given}: the kernel would stop or throttle this node at {most}, the \
+                 memory.max or memory.high of its control group; raise that, or leave memory_limit \
+                 out"
+            )));
+        }
         config.check()?;
         Ok(config)
     }

@@ -402,7 +402,10 @@ fn the_memory_limit_defaults_to_the_machines() {
     let machine = Machine { memory_limit_bytes: Some(256 << 20), ..Machine::default() };
     let limit = |raw| ServeConfig::new(raw, &machine).unwrap().memory_limit_bytes;
     assert_eq!(limit(raw()), Some(256 << 20));
-    assert_eq!(limit(Settings { memory_limit: Some(ByteSize(1 << 30)), ..raw() }), Some(1 << 30));
+    let given = |mib: u64| Settings { memory_limit: Some(ByteSize(mib << 20)), ..raw() };
+    assert_eq!([200, 256].map(|mib| limit(given(mib))), [Some(200 << 20), Some(256 << 20)]);
+    let error = ServeConfig::new(given(257), &machine).unwrap_err().to_string();
+    assert!(error.contains("memory.high"), "{error}");
 }
 
 #[test]
