@@ -18,6 +18,7 @@
 //! Not here: checking the headers of others (`handshake`), and the stream of frequent calls
 //! (`connection`, `calls`).
 
+mod appends;
 pub(super) mod calls;
 pub(super) mod client;
 pub(super) mod connection;

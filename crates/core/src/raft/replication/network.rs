@@ -351,7 +351,6 @@ impl PeerNetwork {
         previous: Option<u64>,
         option: &RPCOption,
     ) -> Result<Answers, RpcError> {
-        let mut client = self.client(self.class)?;
         let checked = cfg!(debug_assertions).then(|| self.context.clone());
         let requests = requests.inspect(move |frame| {
             if let Some(context) = &checked {
@@ -365,7 +364,8 @@ impl PeerNetwork {
                 self.context.transfers.until_too_far_behind(&matched).await;
             }
         };
-        let answers = self.call_until(late, client.append(requests)).await?;
+        let call = self.context.peers.append(&self.name, self.class, requests);
+        let answers = self.call_until(late, call.map_err(unreachable)?).await?;
         let (context, target, name) = (self.context.clone(), self.target, self.name.clone());
         let (mut first, is_heartbeat) = (true, self.class == TrafficClass::Control);
         let answers = answers.map(move |answer| {
