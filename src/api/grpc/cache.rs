@@ -2,12 +2,13 @@
 //! and converts the result. Keys are also sampled for `larder hotkeys`, and large values go only to
 //! clients that accept them.
 
-use std::sync::Arc;
+use std::{iter::once, sync::Arc};
 
 use super::{
     context::Api,
     convert::{self, Batch, Convert},
     large_values,
+    lazy::{Lazy, Written, joined_bytes},
 };
 use crate::{
     admission::{Connection, WorkQuota},
@@ -48,7 +49,7 @@ impl Api {
         self: Arc<Self>,
         request: pb::SetRequest,
         ctx: Ctx,
-    ) -> Result<pb::SetResponse> {
+    ) -> Result<Written<pb::SetResponse>> {
         self.write(request.convert(), ctx, convert::set_response).await
     }
 
@@ -56,7 +57,7 @@ impl Api {
         self: Arc<Self>,
         request: pb::DeleteRequest,
         ctx: Ctx,
-    ) -> Result<pb::DeleteResponse> {
+    ) -> Result<Written<pb::DeleteResponse>> {
         self.write(request.convert(), ctx, convert::delete_response).await
     }
 
@@ -64,7 +65,7 @@ impl Api {
         self: Arc<Self>,
         request: pb::IncrementRequest,
         ctx: Ctx,
-    ) -> Result<pb::IncrementResponse> {
+    ) -> Result<Written<pb::IncrementResponse>> {
         self.write(request.convert(), ctx, convert::increment_response).await
     }
 
@@ -72,7 +73,7 @@ impl Api {
         self: Arc<Self>,
         request: pb::TouchRequest,
         ctx: Ctx,
-    ) -> Result<pb::TouchResponse> {
+    ) -> Result<Written<pb::TouchResponse>> {
         self.write(request.convert(), ctx, convert::touch_response).await
     }
 
@@ -80,7 +81,7 @@ impl Api {
         self: Arc<Self>,
         request: pb::EditRequest,
         ctx: Ctx,
-    ) -> Result<pb::ElementsResponse> {
+    ) -> Result<Written<pb::ElementsResponse>> {
         self.write(request.convert(), ctx, convert::elements_response).await
     }
 
@@ -88,7 +89,7 @@ impl Api {
         self: Arc<Self>,
         request: pb::TakeRequest,
         ctx: Ctx,
-    ) -> Result<pb::ElementsResponse> {
+    ) -> Result<Written<pb::ElementsResponse>> {
         // A Take removes what it returns. So it may return a large element only if the client
         // accepts one, and no session must store the outcome.
         let with_room = |write: Write| {
@@ -104,7 +105,7 @@ impl Api {
         self: Arc<Self>,
         request: pb::MoveRequest,
         ctx: Ctx,
-    ) -> Result<pb::ElementsResponse> {
+    ) -> Result<Written<pb::ElementsResponse>> {
         self.write(request.convert(), ctx, convert::elements_response).await
     }
 
@@ -131,37 +132,39 @@ impl Api {
         self: Arc<Self>,
         request: pb::TxnRequest,
         ctx: Ctx,
-    ) -> Result<pb::TxnResponse> {
+    ) -> Result<Written<pb::TxnResponse>> {
         let write: Write = request.convert()?;
         let session = write.session;
         let render =
-            |header, outcome, clock| convert::txn_response(header, outcome, session, clock);
-        self.write(Ok(write), ctx, render).await?
+            move |header, outcome, clock| convert::txn_response(header, outcome, session, clock);
+        Ok(self.write(Ok(write), ctx, render).await?.map(Result::flatten))
     }
 
     /// Writes, and renders the outcome with `render`.
-    async fn write<O: TypedOutcome, T>(
+    async fn write<O: TypedOutcome + Send + 'static, T: 'static>(
         &self,
         write: Result<Write>,
         ctx: Ctx,
-        render: impl FnOnce(Option<pb::ResponseHeader>, O, UnixMillis) -> T,
-    ) -> Result<T> {
+        render: impl FnOnce(Option<pb::ResponseHeader>, O, UnixMillis) -> T + Send + 'static,
+    ) -> Result<Written<T>> {
         let write = write?;
         self.sample_write(&write);
         let _permit = self.admission.operations(write.operation.count(), ctx).await?;
         let session = write.session;
         let (_, applied) = self.frontend.write(write, ctx).await?;
         large_values::check_write(applied.outcome.value_bytes(), ctx)?;
+        let bytes = joined_bytes(once(&applied.outcome));
         let Accepted { revision, clock, outcome } = Accepted::of(applied, session)?;
-        Ok(render(self.header(revision, clock), outcome, clock))
+        let header = self.header(revision, clock);
+        Ok(Lazy::new(bytes, move || Ok(render(header, outcome, clock))))
     }
 
     pub(super) async fn batch(
         self: Arc<Self>,
         request: pb::BatchRequest,
         ctx: Ctx,
-    ) -> Result<pb::BatchResponse> {
-        Ok(self.batch_response(self.run_batch(request.try_into()?, ctx).await?))
+    ) -> Result<Written<pb::BatchResponse>> {
+        Ok(self.batch_response(self.run_batch(request.try_into()?, ctx).await?).map(Ok))
     }
 
     /// Executes a batch, on its own or in a pipeline.
@@ -195,9 +198,13 @@ impl Api {
         Ok(done)
     }
 
-    pub(super) fn batch_response(&self, done: BatchDone) -> pb::BatchResponse {
-        let results = convert::batch_results(done.results, &done.are_reads);
-        pb::BatchResponse { header: self.header(done.revision, done.clock), results }
+    pub(super) fn batch_response(&self, done: BatchDone) -> Lazy<pb::BatchResponse> {
+        let bytes = joined_bytes(done.results.iter().flat_map(|one| &one.outcome));
+        let header = self.header(done.revision, done.clock);
+        Lazy::new(bytes, move || {
+            let results = convert::batch_results(done.results, &done.are_reads);
+            pb::BatchResponse { header, results }
+        })
     }
 
     pub(super) async fn delete_prefix(

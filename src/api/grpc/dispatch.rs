@@ -34,6 +34,7 @@ use super::{
     context::Api,
     errors,
     health::Health,
+    lazy::Respond,
     methods::{self, Method, SERVICES},
     paced::{Caller, StreamPermits},
     parts,
@@ -163,7 +164,7 @@ impl Route {
     ) -> Call
     where
         Q: Name + Default + 'static,
-        A: Message + 'static,
+        A: Respond,
         F: Future<Output = Result<A>> + Send + 'static,
     {
         match self.caller.authorize(method) {

@@ -36,6 +36,7 @@ mod health;
 mod key_samples;
 mod keyspaces;
 mod large_values;
+mod lazy;
 mod locks;
 mod methods;
 mod paced;

@@ -16,7 +16,10 @@ use parking_lot::Mutex;
 use prost::Message;
 use tonic::{Status, metadata::MetadataMap};
 
-use super::context::{self, Api};
+use super::{
+    context::{self, Api},
+    lazy::Lazy,
+};
 use crate::{
     admission::{Admission, Connection, ResponsePermit},
     error::{Error, Result},
@@ -105,7 +108,7 @@ impl Caller {
     }
 
     /// Lets each answer of a stream wait for its permit.
-    pub(super) fn pace<S, A>(&self, stream: S) -> Paced<S, A> {
+    pub(super) fn pace<S, A: 'static>(&self, stream: S) -> Paced<S, A> {
         Paced { stream, pacer: Pacer::new(self.clone()) }
     }
 }
@@ -119,7 +122,7 @@ pub(super) struct Paced<S, A> {
 impl<S, A> Stream for Paced<S, A>
 where
     S: Stream<Item = Result<A, Status>> + Unpin,
-    A: Message + Unpin,
+    A: Message + Unpin + 'static,
 {
     type Item = Result<A, Status>;
 
@@ -129,7 +132,9 @@ where
             return Poll::Ready(Some(Ok(answer)));
         }
         match ready!(this.stream.poll_next_unpin(cx)) {
-            Some(Ok(answer)) => this.pacer.admit(answer, cx).map(|answer| answer.map(Ok)),
+            Some(Ok(answer)) => {
+                this.pacer.admit(Lazy::Ready(answer), cx).map(|answer| answer.map(Ok))
+            }
             end => Poll::Ready(end),
         }
     }
@@ -138,10 +143,10 @@ where
 /// Keeps the next answer of a stream until it has its permit.
 pub(super) struct Pacer<A> {
     caller: Caller,
-    waiting: Option<(A, BoxFuture<'static, Option<ResponsePermit>>)>,
+    waiting: Option<(Lazy<A>, BoxFuture<'static, Option<ResponsePermit>>)>,
 }
 
-impl<A> Pacer<A> {
+impl<A: 'static> Pacer<A> {
     pub(super) fn new(caller: Caller) -> Self {
         Self { caller, waiting: None }
     }
@@ -150,18 +155,21 @@ impl<A> Pacer<A> {
     pub(super) fn poll_waiting(&mut self, cx: &mut Context<'_>) -> Poll<Option<A>> {
         let Some((_, permit)) = &mut self.waiting else { return Poll::Ready(None) };
         self.caller.permits.keep(ready!(permit.poll_unpin(cx)));
-        Poll::Ready(self.waiting.take().map(|(answer, _)| answer))
+        Poll::Ready(self.waiting.take().map(|(answer, _)| answer.make()))
     }
 
     /// Returns the answer if it needs no permit, or gets one at once. Otherwise keeps the answer
     /// for [`Self::poll_waiting`].
-    pub(super) fn admit(&mut self, answer: A, cx: &mut Context<'_>) -> Poll<Option<A>>
+    pub(super) fn admit(&mut self, answer: Lazy<A>, cx: &mut Context<'_>) -> Poll<Option<A>>
     where
         A: Message,
     {
-        let bytes = answer.encoded_len();
+        let bytes = match &answer {
+            Lazy::Ready(answer) => answer.encoded_len(),
+            Lazy::Later(bytes, _) => *bytes,
+        };
         if !self.caller.needs_permit(bytes) {
-            return Poll::Ready(Some(answer));
+            return Poll::Ready(Some(answer.make()));
         }
         let caller = self.caller.clone();
         self.waiting = Some((answer, async move { caller.reserve(bytes).await }.boxed()));

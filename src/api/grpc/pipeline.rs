@@ -49,6 +49,7 @@ use tonic::{Code, Status};
 use super::{
     context::{Api, client_timeout},
     errors,
+    lazy::Lazy,
     methods::Method,
     paced::{Caller, Pacer},
     parts,
@@ -427,18 +428,19 @@ impl State {
         Ctx { timeout, ..self.caller }
     }
 
-    fn next_answer(&mut self) -> Option<pb::PipelineResponse> {
+    fn next_answer(&mut self) -> Option<Lazy<pb::PipelineResponse>> {
         let (ticket, Answer { result, value_bytes }) = self.answers.pop_front()?;
         self.answer_bytes -= value_bytes;
         self.accepted.operations -= ticket.load.operations;
         self.accepted.bytes -= ticket.load.bytes;
         let code = match &result {
-            Wire::Error(error) => Code::from_i32(error.code),
+            Lazy::Ready(Wire::Error(error)) => Code::from_i32(error.code),
             _ => Code::Ok,
         };
         ticket.method.record_quorum_need(&self.connection, code, ticket.begun);
         self.api.count(ticket.method, code, ticket.begun);
-        Some(pb::PipelineResponse { id: ticket.id, result: Some(result) })
+        let id = ticket.id;
+        Some(result.map(move |result| pb::PipelineResponse { id, result: Some(result) }))
     }
 }
 

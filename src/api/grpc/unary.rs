@@ -22,6 +22,7 @@ use tonic::{Code, Status, body::Body, metadata::MetadataMap};
 use super::{
     context::Api,
     errors,
+    lazy::{Lazy, Respond},
     paced::Caller,
     parts,
     pieces::{self, MessageFrames},
@@ -50,18 +51,27 @@ pub(super) async fn call<Q, A, F>(
 ) -> Answer
 where
     Q: Name + Default,
-    A: Message + 'static,
+    A: Respond,
     F: Future<Output = Result<A>>,
 {
     let done = async {
         let arrived = arrive(&caller, request, needs_permit).await?;
         method(Arc::clone(&caller.api), parts::decode(arrived.message)?, arrived.ctx).await
     };
-    match done.await {
+    let answer = match done.await {
+        Ok(answer) => answer.into_lazy(),
+        Err(error) => return refuse(&caller.api, &error),
+    };
+    let bytes = match &answer {
+        Lazy::Ready(answer) => answer.as_ref().map_or(0, Message::encoded_len),
+        Lazy::Later(bytes, _) => *bytes,
+    };
+    // A large response waits for the response budget, which bounds the unread responses.
+    let (is_exact, permit) = (matches!(answer, Lazy::Ready(_)), caller.reserve(bytes).await);
+    match answer.make() {
         Ok(answer) => {
-            let length = answer.encoded_len();
-            // A large response waits for the response budget, which bounds the unread responses.
-            let reply = if let Some(permit) = caller.reserve(length).await {
+            let length = if is_exact { bytes } else { answer.encoded_len() };
+            let reply = if let Some(permit) = permit {
                 let client_wait = caller.connection.wait();
                 Reply::MessageFrames(MessageFrames::new(
                     BytesMut::new(),

@@ -9,8 +9,8 @@
 //! Responses of up to 1.25 MiB therefore have a *reserve* besides the budget.
 //!
 //! The reply to a write cannot wait for memory before it exists, and a tiny request can return a
-//! large value. So replies share large values with the state. Only elements in a gRPC reply are
-//! copied, up to the 4 MiB of a message.
+//! large value. So replies share large values with the state, or are made only once they have a
+//! permit.
 
 use std::{sync::Arc, time::Duration};
 

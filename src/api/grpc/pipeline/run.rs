@@ -12,6 +12,7 @@ use crate::{
         context::Api,
         convert::{self, Batch, Convert},
         errors, large_values,
+        lazy::{Lazy, joined_bytes},
         methods::Method,
     },
     error::{Error, Result},
@@ -103,7 +104,7 @@ pub(super) struct RunDone {
 
 /// The response to one operation, without its id.
 pub(super) struct Answer {
-    pub(super) result: Wire,
+    pub(super) result: Lazy<Wire>,
     /// The memory that its values take.
     pub(super) value_bytes: usize,
 }
@@ -112,7 +113,7 @@ impl RunDone {
     /// The same error for `count` operations.
     pub(super) fn failed(api: &Api, error: &Error, count: usize) -> Self {
         api.frontend.count_refusal(error);
-        let answer = || Answer { result: Wire::Error(errors::in_pipeline(error)), value_bytes: 0 };
+        let answer = || Answer { result: Lazy::Ready(failure(error)), value_bytes: 0 };
         let answers = std::iter::repeat_with(answer).take(count).collect();
         Self { answers, deferred: VecDeque::new(), written: 0 }
     }
@@ -136,13 +137,15 @@ pub(super) async fn run_group(api: Arc<Api>, mut group: RequestBatch, ctx: Ctx) 
     let answer = |(place, Completed { outcome, ttl_clock })| {
         let value_bytes = outcome.as_ref().map_or(0, Outcome::memory_bytes);
         let header = api.header(done.revision_at(place), done.clock);
-        let result = outcome.and_then(|outcome| {
+        let outcome = outcome.and_then(|outcome| {
             let is_read = !is_write || matches!(outcome, Outcome::Got(_));
             let check = if is_read { large_values::check_read } else { large_values::check_write };
-            check(outcome.value_bytes(), ctx)?;
-            result(header, outcome, ttl_clock)
+            check(outcome.value_bytes(), ctx).map(|()| outcome)
         });
-        let result = result.unwrap_or_else(|error| Wire::Error(errors::in_pipeline(&error)));
+        let result = Lazy::new(joined_bytes(outcome.iter()), move || {
+            let result = outcome.and_then(|outcome| result(header, outcome, ttl_clock));
+            result.unwrap_or_else(|error| failure(&error))
+        });
         Answer { result, value_bytes }
     };
     RunDone {
@@ -161,8 +164,12 @@ pub(super) async fn run_batch(api: Arc<Api>, batch: Batch, ctx: Ctx) -> RunDone 
     let outcomes = done.results.iter().filter_map(|completed| completed.outcome.as_ref().ok());
     let value_bytes = outcomes.map(Outcome::memory_bytes).sum();
     let written = done.revision;
-    let result = Wire::Batch(api.batch_response(done));
+    let result = api.batch_response(done).map(Wire::Batch);
     RunDone { answers: vec![Answer { result, value_bytes }], deferred: VecDeque::new(), written }
+}
+
+fn failure(error: &Error) -> Wire {
+    Wire::Error(errors::in_pipeline(error))
 }
 
 /// The message for an outcome.
