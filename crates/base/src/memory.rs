@@ -50,6 +50,8 @@ const MIB: u64 = 1 << 20;
 const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
 /// The level is `Tight`, and idle caches are freed, this far below the `used` watermark.
 const TRIM_BYTES: u64 = 8 * MIB;
+/// What Raft takes without asking: an append as it arrives, its entry, and its new values.
+pub const RAFT_BYTES: u64 = 16 * MIB;
 /// The range of the random pause before each check of `exhaustion`.
 const EXHAUSTION_CHECK_MS: Range<u64> = 50..250;
 /// For how long a [`promise`] holds.
@@ -84,6 +86,11 @@ impl Watermarks {
     /// Requests may raise the resident memory halfway from its watermark to the limit.
     fn ceiling(&self) -> u64 {
         self.resident.midpoint(self.limit)
+    }
+
+    /// Work that can wait or fail takes memory up to here. With Raft's, 3 % of the limit stay free.
+    pub fn pool(&self) -> u64 {
+        (self.limit / 100 * 97).saturating_sub(RAFT_BYTES).min(self.ceiling())
     }
 
     /// Whether a request may allocate `bytes`.
@@ -252,15 +259,15 @@ pub fn has_room_for(bytes: u64) -> bool {
 }
 
 /// Whether a long request or a large write may allocate `bytes` more. It must leave the
-/// [promised](promise) bytes free.
+/// [promised](promise) bytes free, and those of Raft.
 pub fn has_unpromised_room_for(bytes: u64) -> bool {
-    has_room_for(bytes.saturating_add(promised()))
+    bytes <= unpromised_room()
 }
 
 /// The most bytes for which [`has_unpromised_room_for`] holds.
 pub fn unpromised_room() -> u64 {
     PROCESS.get().map_or(u64::MAX, |Process { marks, meter, .. }| {
-        marks.ceiling().saturating_sub(meter.resident()).saturating_sub(promised())
+        marks.pool().saturating_sub(meter.resident()).saturating_sub(promised())
     })
 }
 

@@ -195,7 +195,7 @@ fn shares() -> impl Iterator<Item = &'static Account> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Watermarks;
+    use crate::memory::{RAFT_BYTES, Watermarks};
 
     fn limits() -> impl Iterator<Item = u64> {
         (256..5000).chain([1 << 16, 1 << 20]).map(mib)
@@ -209,6 +209,19 @@ mod tests {
             let busy = idle + STATE.of(limit) + REQUESTS.of(limit) + REPLIES.of(limit);
             assert!(busy < Watermarks::of(limit).used, "{limit}");
             assert!(busy + APPLY.of(limit) < limit, "{limit}");
+        }
+    }
+
+    /// A node has one largest write three times: as its request, its pieces and its values. With
+    /// grants and shared entries, the number of members adds nothing.
+    #[test]
+    fn a_full_node_has_room_for_the_largest_write_and_for_raft() {
+        for limit in limits() {
+            let full = mib(48) + STATE.of(limit) + LOG_TAIL.of(limit);
+            let write = 2 * ValueLimit::of_memory(limit).bytes() as u64;
+            let pool = Watermarks::of(limit).pool();
+            assert!(full + 3 * write <= pool, "{limit}");
+            assert!(pool + RAFT_BYTES <= limit / 100 * 97, "{limit}");
         }
     }
 
