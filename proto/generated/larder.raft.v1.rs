@@ -658,6 +658,41 @@ impl ::prost::Name for ForwardRequest {
         "/larder.raft.v1.ForwardRequest".into()
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrantRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<PeerHeader>,
+    #[prost(uint32, tag = "2")]
+    pub bytes: u32,
+    /// Whether the bytes are the memory of one large command, and not the size of a message.
+    #[prost(bool, tag = "3")]
+    pub is_command: bool,
+    /// The time left until the client's deadline, in milliseconds.
+    #[prost(uint32, tag = "4")]
+    pub timeout_ms: u32,
+}
+impl ::prost::Name for GrantRequest {
+    const NAME: &'static str = "GrantRequest";
+    const PACKAGE: &'static str = "larder.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.raft.v1.GrantRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.raft.v1.GrantRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrantResponse {}
+impl ::prost::Name for GrantResponse {
+    const NAME: &'static str = "GrantResponse";
+    const PACKAGE: &'static str = "larder.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.raft.v1.GrantResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.raft.v1.GrantResponse".into()
+    }
+}
 /// Identifies a message with writes, so that its sender can fence it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardId {
@@ -1608,6 +1643,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("larder.raft.v1.Peer", "Forward"));
             self.inner.unary(req, path, codec).await
         }
+        /// Asks the leader for the memory of a large Forward or Run. The response begins once the leader
+        /// has it, and has no messages. The grant ends with the call.
+        pub async fn grant(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GrantRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::GrantResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/larder.raft.v1.Peer/Grant",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("larder.raft.v1.Peer", "Grant"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Returns the log index that a linearizable read must wait for. The leader first confirms its
         /// leadership.
         pub async fn read_index(
@@ -1950,6 +2010,18 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ForwardRequest>,
         ) -> std::result::Result<tonic::Response<super::ForwardResponse>, tonic::Status>;
+        /// Server streaming response type for the Grant method.
+        type GrantStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::GrantResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Asks the leader for the memory of a large Forward or Run. The response begins once the leader
+        /// has it, and has no messages. The grant ends with the call.
+        async fn grant(
+            &self,
+            request: tonic::Request<super::GrantRequest>,
+        ) -> std::result::Result<tonic::Response<Self::GrantStream>, tonic::Status>;
         /// Returns the log index that a linearizable read must wait for. The leader first confirms its
         /// leadership.
         async fn read_index(
@@ -2413,6 +2485,52 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/larder.raft.v1.Peer/Grant" => {
+                    #[allow(non_camel_case_types)]
+                    struct GrantSvc<T: Peer>(pub Arc<T>);
+                    impl<
+                        T: Peer,
+                    > tonic::server::ServerStreamingService<super::GrantRequest>
+                    for GrantSvc<T> {
+                        type Response = super::GrantResponse;
+                        type ResponseStream = T::GrantStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GrantRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::grant(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GrantSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -73,6 +73,7 @@ pub use error_texts::is_disk_full;
 pub use larder_client::node::{Member, RaftStatus, Role};
 pub use leadership::view::{LeaderTransfer, LeaderView, Leadership, LeadershipChanges};
 pub use node::Node;
+pub use node::grants::{Grant, Wanted};
 pub use node::membership::{JoinError, MemberProgress, MembershipView, request_join};
 pub use node::peer_port::host::{AnswerRedis, PeerHost};
 pub use node::peer_port::port::serve_peers;

@@ -13,11 +13,12 @@
 //!
 //! # Parts
 //! Only these see the fields of a node: its start (`start`), its condition for operators (`status`,
-//! `fingerprints`), its background `tasks`, its `peer_port`, large writes and full disks (`pieces`,
-//! `disk_admission`), and changes of the cluster (`membership`, `transfer`, `recover`).
+//! `fingerprints`), its background `tasks`, its `peer_port`, large writes and full disks (`grants`,
+//! `pieces`, `disk_admission`), and changes of the cluster (`membership`, `transfer`, `recover`).
 
 mod disk_admission;
 mod fingerprints;
+pub(super) mod grants;
 pub(super) mod membership;
 pub(super) mod peer_port;
 pub(super) mod pieces;
@@ -41,12 +42,13 @@ use openraft::{ServerState, async_runtime::WatchReceiver, metrics::RaftMetrics};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, mpsc},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use uuid::Uuid;
 
 use self::{
     disk_admission::RemovalAllowance,
+    grants::Grants,
     pieces::decoded,
     tasks::{lag::LagDetector, read_lease::OwnLease},
 };
@@ -76,6 +78,8 @@ use crate::{
 
 /// How long openraft may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a call to the leader looks for a new one.
+const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// A running Raft node.
 pub struct Node {
@@ -106,6 +110,7 @@ pub struct Node {
     removal_allowance: RemovalAllowance,
     /// How many commands this node has refused because disks were full.
     disk_refusals: AtomicU64,
+    grants: Grants,
     /// Held while a large command is proposed in steps.
     turn_of_pieces: tokio::sync::Mutex<()>,
     /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).
@@ -196,6 +201,13 @@ impl Node {
     /// The leader that this node knows. A dead leader stays until the next one is elected.
     pub fn leader(&self) -> Option<NodeRef> {
         self.leader_view.leader()
+    }
+
+    /// Waits until another node is known to lead.
+    pub async fn until_replaced(&self, leader: &NodeRef) {
+        while self.leader().is_none_or(|known| known.id == leader.id) {
+            sleep(LEADER_POLL).await;
+        }
     }
 
     /// The leader, if it gave a recent sign of life. See [`LeaderView::live_leader`].

@@ -133,8 +133,10 @@ impl Node {
         };
         let turn = async { timeout_at(deadline, turn).await.map_err(still_waiting) };
         let _turn = giving_way(cost, turn).await?;
-        wait_for_memory_in_turn(cost.memory, cost, deadline).await?;
         let is_cut = self.needs_pieces(&command, cost);
+        // The command itself is freed after its last piece, unless its caller keeps it.
+        let freed = if is_cut && command.is_unique() { command.len() } else { 0 };
+        wait_for_memory_in_turn(cost.memory.saturating_sub(freed), cost, deadline).await?;
         if is_cut && self.is_leader() {
             // Otherwise this node's clients could take the memory before the first piece applies.
             memory::promise(cost.memory as u64);

@@ -33,9 +33,12 @@ use crate::{
     error::{Error, NodeRef, Result},
     history::{Event, Page, Position},
     observe::{Figures, MAX_SAMPLES, Parents, ReadCount},
-    proto::{Unary, raft as pb},
+    proto::{
+        Unary,
+        raft::{self as pb, peer_client::PeerClient},
+    },
     raft::{
-        convert,
+        Grant, Wanted, convert,
         lease_rules::{Lease, Sequence},
         peers,
         quorum::Witness,
@@ -52,6 +55,8 @@ pub struct EncodedCommand {
     pub bytes: Bytes,
     /// The trace of its request.
     pub parents: Parents,
+    /// Whether the leader has [granted](crate::raft::Node::grant) its memory.
+    pub is_granted: bool,
 }
 
 /// The most bytes in a member's figures: an hour of samples, and hits and misses of the most
@@ -140,6 +145,24 @@ impl<'a> MemberClient<'a> {
             membership,
             length: Duration::from_micros(length_us.into()),
         }))
+    }
+
+    /// Waits until the leader has the memory for a write that is due at this time.
+    pub(crate) async fn grant(self, wanted: Wanted, due: Instant) -> Result<Grant> {
+        let (Wanted::Command(bytes) | Wanted::Message(bytes)) = wanted;
+        let request = pb::GrantRequest {
+            header: self.header(),
+            bytes: bytes.try_into().unwrap_or(u32::MAX),
+            is_command: matches!(wanted, Wanted::Command(_)),
+            timeout_ms: millis_left(due),
+        };
+        let channel = self.connection(TrafficClass::Forward)?.channel.clone();
+        match self.received(PeerClient::new(channel).grant(request).await) {
+            Ok(call) => Ok(Box::new(call)),
+            // Release 0.7 takes all writes unasked.
+            Err(status) if status.code() == Code::Unimplemented => Ok(Box::new(())),
+            Err(status) => Err(self.unavailable(&status)),
+        }
     }
 
     /// Sends encoded commands to the leader in one message. Returns one result for each command.

@@ -18,7 +18,7 @@ use crate::{
     planted::{self, Bug},
     raft::{
         DispatchState, EncodedCommand, ForwardId, MAX_FORWARDED, MAX_FORWARDED_ANSWER_BYTES, Node,
-        NumberedTxn, TxnResult, Window, error_texts::is_outcome_in_log,
+        NumberedTxn, TxnResult, Wanted, Window, error_texts::is_outcome_in_log,
     },
     state::{Applied, MAX_BATCH_BYTES},
     threshold,
@@ -38,8 +38,6 @@ threshold! {
 /// before that part's deadline.
 const DEADLINE_SPREAD: Duration = Duration::from_millis(200);
 
-/// How often a message in flight looks for a new leader.
-const LEADER_POLL: Duration = Duration::from_millis(50);
 /// How long a message waits for its reply after a new leader is known. A leader that has handed
 /// over still replies, and the log may lack those replies.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,13 +56,18 @@ const LINGER: Duration = Duration::from_millis(1);
 const MAX_LINGERS: usize = 8;
 
 /// A part of a message to the leader: a command or a transaction.
-pub(crate) trait Forward: Clone + Send + Sync + 'static {
+pub(crate) trait Forward: Sized + Send + Sync + 'static {
     type Answer: Send + 'static;
     /// Whether the parts wait in a queue of the leader.
     const IS_QUEUED: bool = false;
 
     /// Its size in the message.
     fn bytes(&self) -> usize;
+
+    /// Those of its bytes for which its caller has no grant.
+    fn ungranted_bytes(&self) -> usize {
+        self.bytes()
+    }
 
     /// Sends a message, and returns a result for each part. About `answer_bytes` are expected.
     fn send(
@@ -82,6 +85,10 @@ impl Forward for EncodedCommand {
 
     fn bytes(&self) -> usize {
         self.bytes.len()
+    }
+
+    fn ungranted_bytes(&self) -> usize {
+        if self.is_granted { 0 } else { self.bytes() }
     }
 
     async fn send(
@@ -124,8 +131,10 @@ struct Forwarded<T: Forward> {
     /// Whether a message has taken the part, or its caller has abandoned it first.
     dispatch: DispatchState,
     deadline: WriteDeadline,
-    reply: oneshot::Sender<Result<T::Answer>>,
+    reply: Reply<T>,
 }
+
+type Reply<T> = oneshot::Sender<Result<<T as Forward>::Answer>>;
 
 /// A queue of parts for the leader, which a background task sends.
 pub(crate) struct Forwarder<T: Forward> {
@@ -197,15 +206,21 @@ async fn forward_all<T: Forward>(
         gather_writes(|| Some(queue.len())).await;
         let batch;
         (batch, carried) = gather(first, &mut queue);
-        if batch.is_empty() {
-            continue;
-        }
-        let bytes = batch.iter().map(|one| one.part.bytes() + one.answer_bytes).sum();
+        let latest = |one: WriteDeadline, next: WriteDeadline| WriteDeadline {
+            due: one.due.max(next.due),
+            end: one.end.max(next.end),
+            ..one
+        };
+        let Some(deadline) = batch.iter().map(|one| one.deadline).reduce(latest) else { continue };
+        let answer_bytes = batch.iter().map(|one| one.answer_bytes).sum();
+        let (parts, replies): (Vec<_>, Vec<_>) =
+            batch.into_iter().map(|one| (one.part, one.reply)).unzip();
+        let bytes = parts.iter().map(T::bytes).sum::<usize>() + answer_bytes;
         let (node, slot) = (node.clone(), in_flight.enter(bytes));
         let sent: BoxFuture<'static, ()> = Box::pin(async move {
-            let results = send(&node, &batch, slot).await;
-            for (forwarded, result) in batch.into_iter().zip(results) {
-                drop(forwarded.reply.send(result));
+            let results = send(&node, parts, &replies, answer_bytes, deadline, slot).await;
+            for (reply, result) in replies.into_iter().zip(results) {
+                drop(reply.send(result));
             }
         });
         tokio::spawn(sent);
@@ -230,31 +245,27 @@ async fn linger<T>(queue: &mpsc::Receiver<T>) {
 /// A message whose reply is lost is fenced (`raft::transactions::fences`).
 async fn send<T: Forward>(
     node: &Node,
-    batch: &[Forwarded<T>],
+    parts: Vec<T>,
+    replies: &[Reply<T>],
+    answer_bytes: usize,
+    deadline: WriteDeadline,
     slot: impl Send,
 ) -> Vec<Result<T::Answer>> {
+    let failed = |error: Error| replies.iter().map(|_| Err(error.clone())).collect();
+    let bytes = parts.iter().map(T::ungranted_bytes).sum();
+    let _grant = match node.grant(Wanted::Message(bytes), deadline).await {
+        Ok(grant) => grant,
+        Err(error) => return failed(error),
+    };
     let leader = node.leader().filter(|leader| leader.id != node.peers().local_node().raft_id);
-    let Some(leader) = leader else {
-        return batch.iter().map(|_| Err(Error::NotLeader { leader: None })).collect();
-    };
-    let latest = |one: WriteDeadline, next: WriteDeadline| WriteDeadline {
-        due: one.due.max(next.due),
-        end: one.end.max(next.end),
-        ..one
-    };
-    let Some(deadline) = batch.iter().map(|f| f.deadline).reduce(latest) else { return Vec::new() };
-    let parts = batch.iter().map(|f| f.part.clone()).collect();
-    let answer_bytes = batch.iter().map(|f| f.answer_bytes).sum();
+    let Some(leader) = leader else { return failed(Error::NotLeader { leader: None }) };
     let is_leading = || node.leader().is_none_or(|known| known.id == leader.id);
     let replaced = async {
-        while is_leading() {
-            sleep(LEADER_POLL).await;
-        }
+        node.until_replaced(&leader).await;
         drop(slot);
         sleep(FORMER_LEADER_TIMEOUT).await;
     };
-    let unknown =
-        |why: &str| batch.iter().map(|_| Err(Error::OutcomeUnknown(why.into()))).collect();
+    let unknown = |why: &str| failed(Error::OutcomeUnknown(why.into()));
     let id = node.peers().fences().next_id();
     let results = tokio::select! {
         biased;
@@ -269,7 +280,7 @@ async fn send<T: Forward>(
         return results;
     }
     // Meanwhile, the callers get the outcomes that the log shows.
-    while is_leading() && batch.iter().any(|part| !part.reply.is_closed()) {
+    while is_leading() && replies.iter().any(|reply| !reply.is_closed()) {
         match node
             .client(&leader)
             .fence(id, node.saved_term(), Instant::now() + FENCE_TIMEOUT)
@@ -329,8 +340,8 @@ mod tests {
     fn forwarded(answer_bytes: usize) -> (Forwarded<EncodedCommand>, Caller) {
         let (reply, answer) = oneshot::channel();
         let dispatch = DispatchState::default();
-        let part =
-            EncodedCommand { bytes: Bytes::from_static(b"command"), parents: Parents::default() };
+        let (bytes, parents) = (Bytes::from_static(b"command"), Parents::default());
+        let part = EncodedCommand { bytes, parents, is_granted: false };
         let deadline = WriteDeadline::at(Instant::now());
         (
             Forwarded { part, answer_bytes, dispatch: dispatch.clone(), deadline, reply },

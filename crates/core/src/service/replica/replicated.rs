@@ -27,7 +27,10 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{
+    FutureExt,
+    future::{Either, OptionFuture},
+};
 use parking_lot::RwLockReadGuard;
 use tokio::{
     sync::{Mutex, MutexGuard, watch},
@@ -44,8 +47,8 @@ use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
-        Deletions, EncodedCommand, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult,
-        WriteOutcome, error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
+        Deletions, EncodedCommand, Grant, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult,
+        Wanted, WriteOutcome, error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
     },
     retries::{may_begin, may_retry},
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
@@ -111,6 +114,7 @@ struct Encoded {
     is_optimistic: bool,
     /// See [`Ctx::in_order`].
     is_in_order: bool,
+    is_granted: bool,
 }
 
 /// The size of an answer without its values, in bytes. The limit on operations bounds the answers
@@ -162,30 +166,31 @@ impl ReplicatedCache {
     }
 
     /// Proposes a command or forwards it to the leader, without a retry.
-    async fn write_once(&self, command: &Encoded, deadline: WriteDeadline) -> Result<Applied> {
+    async fn write_once(&self, command: Encoded, deadline: WriteDeadline) -> Result<Applied> {
         self.check_quorum()?;
         if self.node.is_leader() {
-            return self.node.propose(command.bytes.clone(), &command.cost, deadline).await;
+            return self.node.propose(command.bytes, &command.cost, deadline).await;
         }
         // Boxed, so that the future stays small on the leader.
         self.forward(command, deadline).boxed().await
     }
 
     /// Sends a command to the leader, and returns its outcome.
-    async fn forward(&self, command: &Encoded, deadline: WriteDeadline) -> Result<Applied> {
+    async fn forward(&self, command: Encoded, deadline: WriteDeadline) -> Result<Applied> {
         if self.node.leader().is_none() {
             return Err(Error::NotLeader { leader: None });
         }
         (self.on_forward)();
         let queue = match command.is_optimistic {
-            _ if command.bytes.len() > MAX_BATCH_BYTES => &self.forward_large,
+            _ if command.is_granted || command.bytes.len() > MAX_BATCH_BYTES => &self.forward_large,
             true => &self.forward_optimistic,
             false if command.is_in_order => &self.forward_in_order,
             false => &self.forward,
         };
         let step = step("forward");
-        let encoded = EncodedCommand { bytes: command.bytes.clone(), parents: step.parents() };
-        queue.send(encoded, command.answer_bytes, deadline).await
+        let Encoded { bytes, is_granted, answer_bytes, .. } = command;
+        let encoded = EncodedCommand { bytes, parents: step.parents(), is_granted };
+        queue.send(encoded, answer_bytes, deadline).await
     }
 
     /// Sends a numbered write to the leader. Takes the outcome from the answer or from this node's
@@ -195,7 +200,7 @@ impl ReplicatedCache {
     /// As [`Cache::write`]. `NotLeader` if the write has not taken effect and never will.
     async fn write_numbered(
         &self,
-        command: &Encoded,
+        command: Encoded,
         write: &mut OwnWrite,
         deadline: WriteDeadline,
     ) -> Result<Applied> {
@@ -435,21 +440,24 @@ impl ReplicatedCache {
         self.has_level(needed).then_some(()).ok_or(Rejection::NotOpen.into())
     }
 
-    /// Waits until no other large command is being sent, and memory is free for this one, which has
-    /// `count` operations. Sending takes about as much memory as applying.
+    /// Waits until no other large command is being sent, and both the leader and this node have
+    /// memory for this one, which has `count` operations. Sending takes as much as applying.
     async fn turn_to_send(
         &self,
         count: usize,
         cost: &Cost,
-        deadline: Instant,
-    ) -> Result<MutexGuard<'_, ()>> {
-        let turn = timeout_at(deadline, self.turn_of_large.lock()).await.map_err(|_| {
-            Error::DeadlineExceeded("the large write was still waiting for its turn".into())
-        })?;
+        deadline: WriteDeadline,
+    ) -> Result<(MutexGuard<'_, ()>, Grant)> {
+        let turn =
+            timeout_at(deadline.begin_by, self.turn_of_large.lock()).await.map_err(|_| {
+                Error::DeadlineExceeded("the large write was still waiting for its turn".into())
+            })?;
+        self.check_quorum()?;
+        let grant = self.node.grant(Wanted::Command(cost.memory), deadline).await?;
         // The operations are in memory already, and are freed once the command is encoded.
         let more = cost.memory.saturating_sub(count * size_of::<Operation>());
-        wait_for_memory_in_turn(more, cost, deadline).await?;
-        may_begin().await.map(|()| turn)
+        wait_for_memory_in_turn(more, cost, deadline.begin_by).await?;
+        may_begin().await.map(|()| (turn, grant))
     }
 
     /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
@@ -602,20 +610,14 @@ impl Cache for ReplicatedCache {
         self.check(&command, &cost)?;
         let deadline = deadline_to_commit(ctx)?;
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
-        let turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
-            true => {
-                let turn = self.turn_to_send(count, &cost, deadline.begin_by);
-                Some(giving_way(&cost, turn).boxed().await?)
-            }
-            false => None,
-        };
+        let is_large = bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS;
         command = stage(self, command, ctx).await?;
         let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_retryable());
         let overlap = self.node.peers().round_trips().overlap();
         // Pops and put-backs keep their order. The leader may hold keys for a transaction.
         let must_not_wait = ctx.pops || ctx.puts_back || ctx.in_order || is_optimistic;
         let _costly = match CostlyWrites::weight(cost.steps, bytes, overlap) {
-            Some(weight) if turn.is_none() && !must_not_wait => {
+            Some(weight) if !is_large && !must_not_wait => {
                 Some(self.costly.turn(weight, deadline.begin_by).boxed().await?)
             }
             _ => None,
@@ -625,6 +627,14 @@ impl Cache for ReplicatedCache {
         // Only a write from another shard has a number already. It must stay within that term.
         let only_term = command.number.map(|caller| caller.term);
         loop {
+            let turn = || giving_way(&cost, self.turn_to_send(count, &cost, deadline)).boxed();
+            let turn = match OptionFuture::from(is_large.then(turn)).await.transpose() {
+                Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
+                    self.pause(deadline.begin_by, error).boxed().await?;
+                    continue;
+                }
+                turn => turn?,
+            };
             let mut own = self.node.begin_write();
             command.number = Some(own.number());
             if only_term.is_some_and(|term| term != own.number().term) {
@@ -632,11 +642,19 @@ impl Cache for ReplicatedCache {
             }
             let encoded = {
                 let (bytes, is_in_order) = (encode_command(&command), ctx.in_order);
-                Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order }
+                let is_granted = turn.is_some();
+                Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order, is_granted }
             };
-            // Frees the key and value, which would otherwise be in memory twice during the write.
-            drop(command);
-            match self.write_numbered(&encoded, &mut own, deadline).await {
+            // One form stays for the next attempt. The values of a large command are those of its
+            // request, which stays in any case. So its encoding is freed before apply needs memory.
+            let kept = match is_large && !cost.has_many_operations() {
+                true => Either::Left(Box::new(command)),
+                false => {
+                    drop(command);
+                    Either::Right(encoded.bytes.clone())
+                }
+            };
+            match self.write_numbered(encoded, &mut own, deadline).await {
                 // These errors mean that the write had no effect.
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
                     self.pause(deadline.begin_by, error).boxed().await?;
@@ -644,8 +662,12 @@ impl Cache for ReplicatedCache {
                 other => return other,
             }
             // The next attempt needs a number of its own, and perhaps another term.
-            command =
-                decode_command(encoded.bytes).map_err(|error| Error::Invalid(error.to_string()))?;
+            command = match kept {
+                Either::Left(command) => *command,
+                Either::Right(bytes) => {
+                    decode_command(bytes).map_err(|e| Error::Invalid(e.to_string()))?
+                }
+            };
         }
     }
 

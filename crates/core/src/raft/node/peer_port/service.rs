@@ -13,7 +13,7 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
 
 use super::{
@@ -35,7 +35,7 @@ use crate::{
         leadership::view::LeaderTransfer,
         lease_rules::{Lease, Sequence},
         milestones::Milestone,
-        node::Node,
+        node::{Node, grants::Wanted},
         peers::{
             MAX_MESSAGE_BYTES, calls,
             connection::TAKES_WRITES,
@@ -259,6 +259,26 @@ impl peer_server::Peer for PeerService {
         let (id, node) = (request.id, Arc::clone(node));
         let results = self.unless_fenced(id, propose_all(node, request, deadline)).await?;
         Ok(Response::new(pb::ForwardResponse { results }))
+    }
+
+    type GrantStream = BoxStream<'static, Result<pb::GrantResponse, Status>>;
+
+    async fn grant(
+        &self,
+        request: Request<pb::GrantRequest>,
+    ) -> Result<Response<Self::GrantStream>, Status> {
+        let request = self.admit(request, |it| &mut it.header)?;
+        let wanted = if request.is_command { Wanted::Command } else { Wanted::Message };
+        let granted = self.host.running()?.grant_as_leader(wanted(request.bytes as usize));
+        let deadline = deadline(request.timeout_ms);
+        let late = |_| Status::unavailable("the leader has no memory for the write");
+        let grant = timeout_at(deadline, granted).await.map_err(late)?.map_err(not_leader)?;
+        let until_deadline = futures::stream::unfold(grant, move |grant| async move {
+            sleep_until(deadline).await;
+            drop(grant);
+            None
+        });
+        Ok(Response::new(until_deadline.boxed()))
     }
 
     async fn run(
