@@ -52,6 +52,8 @@ class Nodes:
         self.peers = self.peers_of(self.shards[0])
         self.processes: dict[int, subprocess.Popen] = {}
         self.extra: dict[int, dict] = {}  # more settings of a node
+        #: The command prefix of a node.
+        self.wrappers: dict[int, list[str]] = {}
         placed = [(shard, ordinal) for shard, own in enumerate(self.shards) for ordinal in own]
         listed = ",".join(f"{shard}={self.endpoint(ordinal)}" for shard, ordinal in placed)
         for shard, ordinal in placed if len(sizes) > 1 else []:
@@ -88,9 +90,8 @@ class Nodes:
             env["LARDER_THRESHOLD_SEED"] = seed
         env.update({f"LARDER_{name}": str(value) for name, value in settings.items()})
         with open(self.home / f"node-{ordinal}.log", "ab") as log:
-            self.processes[ordinal] = subprocess.Popen(
-                [self.binary, "serve", *flags], env=env, stdout=log, stderr=log
-            )
+            line = [*self.wrappers.get(ordinal, []), self.binary, "serve", *flags]
+            self.processes[ordinal] = subprocess.Popen(line, env=env, stdout=log, stderr=log)
 
     def ready(self, ordinal: int) -> bool:
         url = f"http://{self.address}:{self.port(ordinal, 2)}/readyz"

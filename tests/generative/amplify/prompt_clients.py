@@ -2,8 +2,10 @@
 
 import re
 import select
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from socket import socket
 
 import grpc
 from google.protobuf import message_factory
@@ -35,14 +37,20 @@ def send(node: Node, case: SizedCase) -> Outcome:
 
 
 def send_redis(node: Node, case: SizedCase) -> Outcome:
-    outcome, numbers = Outcome(), range(case.form.clients)
-    data = [b"".join([*(request(*one) for one in case.commands(n)), END]) for n in numbers]
-    unsent = {connect(node.address(case.call.port)): memoryview(one) for one in data}
+    numbers = range(case.form.clients)
+    data = [b"".join(request(*one) for one in case.commands(n)) for n in numbers]
+    return send_bytes(node.address(case.call.port), data)
+
+
+def send_bytes(address: tuple[str, int], data: list[bytes]) -> Outcome:
+    """Has a Redis client for each item of `data`."""
+    outcome, ended = Outcome(), {one: memoryview(one + END) for one in set(data)}
+    unsent = {connect(address): ended[one] for one in data}
     # For each client that waits for replies, the last bytes that it has read.
     tails = dict.fromkeys(unsent, b"\n")
     buffer = bytearray(1 << 20)
     while tails:
-        readable, writable, _ = select.select(tails, unsent, [], SILENCE_SECONDS)
+        readable, writable = ready(tails, unsent)
         if not readable and not writable:
             break
         for client in writable:
@@ -72,6 +80,16 @@ def send_redis(node: Node, case: SizedCase) -> Outcome:
         outcome.unanswered += 1
         client.close()
     return outcome
+
+
+def ready(readers: Collection[socket], writers: Collection[socket]) -> list[list[socket]]:
+    """As `select`, which takes no high file numbers. Each writer is also a reader."""
+    poll, numbered = select.poll(), {client.fileno(): client for client in readers}
+    for client in readers:
+        poll.register(client, select.POLLIN | select.POLLOUT * (client in writers))
+    events = poll.poll(SILENCE_SECONDS * 1000)
+    masks = ~select.POLLOUT, select.POLLOUT
+    return [[numbered[file] for file, event in events if event & mask] for mask in masks]
 
 
 def send_grpc(node: Node, case: SizedCase) -> Outcome:

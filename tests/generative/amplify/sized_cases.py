@@ -17,7 +17,6 @@ from sized_values import (
     NUMEROUS,
     SIZES,
     SMALL,
-    VALUE_BYTES,
     Size,
     numbered,
 )
@@ -99,7 +98,7 @@ class SizedCase:
         # More would be refused unread. A script gets the value only once.
         if self.call.has_value and self.form.container != "script":
             is_limited = self.call.method and self.size.length <= 1 << 20
-            most = 4_000_000 if is_limited else 2 * VALUE_BYTES
+            most = 4_000_000 if is_limited else 2 * self.size.value_bytes
             return min(times, most // (self.size.length + 100))
         return times
 

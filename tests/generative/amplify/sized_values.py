@@ -21,6 +21,7 @@ class Size:
     #: The stored keys with a value of this size.
     keys: int
     elements: int = 1
+    value_bytes: int = VALUE_BYTES
 
     @property
     def is_long(self) -> bool:
