@@ -91,5 +91,6 @@ class FullCluster(Installation):
         line = [*self.groups[node.ordinal].wrapper(), *line]
         with suppress(subprocess.TimeoutExpired):
             output = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE, "text": True}
-            return subprocess.run(line, env=self.env, timeout=PATIENCE, check=False, **output).stderr
+            done = subprocess.run(line, env=self.env, timeout=PATIENCE, check=False, **output)
+            return done.stderr
         return "the backup did not end"

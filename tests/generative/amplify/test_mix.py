@@ -80,7 +80,7 @@ class Mix:
         self.cluster, self.random = cluster, random.Random(seed)
         chosen = (case for case in every_case if re.search(only, case.text))
         self.generated = mix_loads.generated(chosen, cluster.limit_mib) or {("string", SMALL): []}
-        self.bulk = [load for load in mix_loads.bulk(cluster.limit_mib) if re.search(only, load.text)]
+        self.bulk = [one for one in mix_loads.bulk(cluster.limit_mib) if re.search(only, one.text)]
         self.results: Counter[str] = Counter()
         #: The loads of the present round.
         self.sent: list[str] = []
