@@ -294,22 +294,9 @@ impl ServeConfig {
             tls_name: settings.tls_name.clone().unwrap_or(ClientKeys::DEFAULT_NAME.into()),
             plaintext: settings.plaintext.parse()?,
             log_format: settings.log_format.parse().map_err(invalid("log_format"))?,
-            memory_limit_bytes: settings
-                .memory_limit
-                .map(|size| size.0)
-                .or(machine.memory_limit_bytes),
+            memory_limit_bytes: machine.memory_limit(settings.memory_limit.map(|size| size.0)),
             settings,
         };
-        if let Some((given, most)) = config.memory_limit_bytes.zip(machine.memory_limit_bytes)
-            && given > most
-        {
-            let [given, most] = [given, most].map(ByteSize);
-            return Err(Error::Invalid(format!(
-                "memory_limit = {given}: the kernel would stop or throttle this node at {most}, the \
-                 memory.max or memory.high of its control group; raise that, or leave memory_limit \
-                 out"
-            )));
-        }
         config.check()?;
         Ok(config)
     }

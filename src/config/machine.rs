@@ -22,6 +22,17 @@ impl Machine {
     pub fn this() -> Self {
         Self { hostname: hostname(), memory_limit_bytes: cgroup().map(|group| group.limit) }
     }
+
+    /// The lower of the given memory limit and the machine's, above which the kernel would kill or
+    /// throttle the node.
+    pub fn memory_limit(&self, given: Option<u64>) -> Option<u64> {
+        /// The kernel rounds a limit down to whole pages. That must not cost a full cache any key.
+        const LARGEST_PAGE: u64 = 64 * 1024;
+        let fits = |given: &u64| {
+            self.memory_limit_bytes.is_none_or(|own| given.saturating_sub(own) < LARGEST_PAGE)
+        };
+        given.filter(fits).or(self.memory_limit_bytes)
+    }
 }
 
 /// This machine's hostname. In a pod, the pod's name.

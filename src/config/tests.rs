@@ -398,14 +398,13 @@ fn the_seeds_come_from_the_scale_file_unless_listed() {
 }
 
 #[test]
-fn the_memory_limit_defaults_to_the_machines() {
+fn the_memory_limit_is_at_most_the_machines() {
     let machine = Machine { memory_limit_bytes: Some(256 << 20), ..Machine::default() };
     let limit = |raw| ServeConfig::new(raw, &machine).unwrap().memory_limit_bytes;
     assert_eq!(limit(raw()), Some(256 << 20));
-    let given = |mib: u64| Settings { memory_limit: Some(ByteSize(mib << 20)), ..raw() };
-    assert_eq!([200, 256].map(|mib| limit(given(mib))), [Some(200 << 20), Some(256 << 20)]);
-    let error = ServeConfig::new(given(257), &machine).unwrap_err().to_string();
-    assert!(error.contains("memory.high"), "{error}");
+    let given = |bytes| limit(Settings { memory_limit: Some(ByteSize(bytes)), ..raw() }).unwrap();
+    let rounded = (256 << 20) + 2560;
+    assert_eq!([200 << 20, rounded, 257 << 20].map(given), [200 << 20, rounded, 256 << 20]);
 }
 
 #[test]
