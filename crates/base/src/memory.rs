@@ -258,7 +258,16 @@ pub fn has_room_for(bytes: u64) -> bool {
     PROCESS.get().is_none_or(|process| process.marks.has_room_for(process.meter.resident(), bytes))
 }
 
-/// Whether a long request or a large write may allocate `bytes` more. It must leave the
+/// Whether a large write may allocate `bytes` more. It needs only half of [`RAFT_BYTES`] beside the
+/// [promised](promise) ones, because its own entries are among Raft's.
+pub fn has_room_to_write(bytes: u64) -> bool {
+    PROCESS.get().is_none_or(|Process { marks, meter, .. }| {
+        let most = (marks.pool() + RAFT_BYTES / 2).min(marks.ceiling());
+        (meter.resident() + promised()).saturating_add(bytes) <= most
+    })
+}
+
+/// Whether a long request may allocate `bytes` more. It must leave the
 /// [promised](promise) bytes free, and those of Raft.
 pub fn has_unpromised_room_for(bytes: u64) -> bool {
     bytes <= unpromised_room()

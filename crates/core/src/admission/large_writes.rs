@@ -15,7 +15,7 @@ pub fn transfer_time(bytes: usize) -> Duration {
 
 /// Waits until this node has so many bytes of memory for a large command.
 pub async fn wait_for_memory(bytes: u64) {
-    while !memory::has_unpromised_room_for(bytes) {
+    while !memory::has_room_to_write(bytes) {
         memory::return_free_pages();
         sleep(memory::POLL).await;
     }

@@ -10,15 +10,19 @@
 //! | a message with other writes | beyond the member's part of `UNASKED_BYTES` | `queued_bytes` |
 //!
 //! The leader grants more while it measures enough free memory. The two kinds have a queue each.
+//! One member that is slow or frozen must not stop the others, so a late grant admits a second one.
 //!
 //! # Invariants
 //! - A grant only limits memory. No result depends on it, and none is lost with it.
 //! - A grant ends with its call, at the latest at the deadline of its write.
 //! - The holder of a grant for a message waits for no other grant.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use tokio::{
@@ -43,6 +47,8 @@ threshold! {
 const SMALL_PART: usize = 1024;
 /// A granted write takes up to this multiple of its bytes, with its log entry and its values.
 const COPIES: usize = 2;
+/// A grant is late after this time.
+const LATE: Duration = Duration::from_millis(500);
 
 /// What a grant is for, with its bytes.
 #[derive(Debug, Clone, Copy)]
@@ -66,8 +72,8 @@ pub(super) struct Grants {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Its holder is the first that waits. The others follow in their order.
-    first: Mutex<()>,
+    /// When each open grant was given. The first that waits holds the lock.
+    open: Mutex<Vec<Weak<Instant>>>,
     granted: Arc<AtomicUsize>,
 }
 
@@ -89,17 +95,26 @@ impl Drop for Counted {
 
 impl Grants {
     /// Waits for a grant. `has_room` tells whether so many bytes are free.
-    async fn take(&self, wanted: Wanted, assured: usize, has_room: fn(u64) -> bool) -> Counted {
+    async fn take(&self, wanted: Wanted, assured: usize, has_room: fn(u64) -> bool) -> Grant {
         let (queue, bytes, assured) = match wanted {
             Wanted::Command(bytes) => (&self.commands, bytes, 0),
             Wanted::Message(bytes) => (&self.messages, bytes, assured),
         };
-        let _first = queue.first.lock().await;
+        let mut open = queue.open.lock().await;
         loop {
+            open.retain(|given| given.strong_count() > 0);
+            let is_late =
+                |given: &Weak<Instant>| given.upgrade().is_some_and(|at| at.elapsed() > LATE);
             let own = queue.granted.load(Relaxed);
             let all = self.commands.granted.load(Relaxed) + self.messages.granted.load(Relaxed);
-            if own == 0 || own + bytes <= assured || has_room((COPIES * (all + bytes)) as u64) {
-                return Counted::new(&queue.granted, bytes);
+            let needed = match &open[..] {
+                [only] if is_late(only) => bytes,
+                _ => COPIES * (all + bytes),
+            };
+            if own == 0 || own + bytes <= assured || has_room(needed as u64) {
+                let given = Arc::new(Instant::now());
+                open.push(Arc::downgrade(&given));
+                return Box::new((given, Counted::new(&queue.granted, bytes)));
             }
             sleep(memory::POLL).await;
         }
@@ -151,12 +166,8 @@ impl Node {
     /// `NotLeader` if it does not lead by then.
     pub(super) async fn grant_as_leader(&self, wanted: Wanted) -> Result<Grant> {
         let assured = self.options.queued_bytes;
-        let granted = self.grants.take(wanted, assured, memory::has_unpromised_room_for).await;
-        if self.is_leader() {
-            Ok(Box::new(granted))
-        } else {
-            Err(Error::NotLeader { leader: None })
-        }
+        let granted = self.grants.take(wanted, assured, memory::has_room_to_write).await;
+        if self.is_leader() { Ok(granted) } else { Err(Error::NotLeader { leader: None }) }
     }
 }
 
@@ -183,6 +194,18 @@ mod tests {
         assert!(poll!(&mut third).is_pending());
         drop(second);
         third.await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frozen_member_delays_the_others_only_once() {
+        let (grants, begun) = (Grants::default(), Instant::now());
+        let take = || grants.take(Command(100), 0, |bytes| bytes <= 100);
+        let _frozen = take().await;
+        for _ in 0..10 {
+            let _second = take().await;
+            assert!(poll!(pin!(take())).is_pending());
+        }
+        assert!((LATE..2 * LATE).contains(&begun.elapsed()));
     }
 
     #[tokio::test(start_paused = true)]

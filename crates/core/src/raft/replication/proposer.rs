@@ -229,8 +229,7 @@ impl Proposer {
             ))
         };
         // The commands are in memory already. Their log entries will take as much again.
-        let fits =
-            || bytes <= self.guaranteed_bytes || memory::has_unpromised_room_for(bytes as u64);
+        let fits = || bytes <= self.guaranteed_bytes || memory::has_room_to_write(bytes as u64);
         let queue = match priority {
             Priority::Leader => &self.own_queue,
             Priority::Batch | Priority::Client if fits() => &self.queue,
