@@ -15,6 +15,7 @@
 //! # Invariants
 //! - A grant only limits memory. No result depends on it, and none is lost with it.
 //! - A grant ends with its call, at the latest at the deadline of its write.
+//! - A message with a pop or a put-back asks for none, because later messages would overtake it.
 //! - The holder of a grant for a message waits for no other grant.
 
 use std::{

@@ -55,8 +55,9 @@ pub struct EncodedCommand {
     pub bytes: Bytes,
     /// The trace of its request.
     pub parents: Parents,
-    /// Whether the leader has [granted](crate::raft::Node::grant) its memory.
-    pub is_granted: bool,
+    /// Whether its message may wait for a [grant](crate::raft::Node::grant). Not if the command has
+    /// one, or if later commands must not overtake it.
+    pub may_wait: bool,
 }
 
 /// The most bytes in a member's figures: an hour of samples, and hits and misses of the most

@@ -64,9 +64,9 @@ pub(crate) trait Forward: Sized + Send + Sync + 'static {
     /// Its size in the message.
     fn bytes(&self) -> usize;
 
-    /// Those of its bytes for which its caller has no grant.
-    fn ungranted_bytes(&self) -> usize {
-        self.bytes()
+    /// Whether its message may wait for a [grant](Node::grant).
+    fn may_wait(&self) -> bool {
+        true
     }
 
     /// Sends a message, and returns a result for each part. About `answer_bytes` are expected.
@@ -87,8 +87,8 @@ impl Forward for EncodedCommand {
         self.bytes.len()
     }
 
-    fn ungranted_bytes(&self) -> usize {
-        if self.is_granted { 0 } else { self.bytes() }
+    fn may_wait(&self) -> bool {
+        self.may_wait
     }
 
     async fn send(
@@ -252,7 +252,7 @@ async fn send<T: Forward>(
     slot: impl Send,
 ) -> Vec<Result<T::Answer>> {
     let failed = |error: Error| replies.iter().map(|_| Err(error.clone())).collect();
-    let bytes = parts.iter().map(T::ungranted_bytes).sum();
+    let bytes = if parts.iter().all(T::may_wait) { parts.iter().map(T::bytes).sum() } else { 0 };
     let _grant = match node.grant(Wanted::Message(bytes), deadline).await {
         Ok(grant) => grant,
         Err(error) => return failed(error),
@@ -341,7 +341,7 @@ mod tests {
         let (reply, answer) = oneshot::channel();
         let dispatch = DispatchState::default();
         let (bytes, parents) = (Bytes::from_static(b"command"), Parents::default());
-        let part = EncodedCommand { bytes, parents, is_granted: false };
+        let part = EncodedCommand { bytes, parents, may_wait: true };
         let deadline = WriteDeadline::at(Instant::now());
         (
             Forwarded { part, answer_bytes, dispatch: dispatch.clone(), deadline, reply },

@@ -115,6 +115,8 @@ struct Encoded {
     /// See [`Ctx::in_order`].
     is_in_order: bool,
     is_granted: bool,
+    /// See [`Ctx::pops`]. Pops and put-backs keep their order.
+    pops: bool,
 }
 
 /// The size of an answer without its values, in bytes. The limit on operations bounds the answers
@@ -188,8 +190,9 @@ impl ReplicatedCache {
             false => &self.forward,
         };
         let step = step("forward");
-        let Encoded { bytes, is_granted, answer_bytes, .. } = command;
-        let encoded = EncodedCommand { bytes, parents: step.parents(), is_granted };
+        let Encoded { bytes, is_granted, pops, answer_bytes, .. } = command;
+        let encoded =
+            EncodedCommand { bytes, parents: step.parents(), may_wait: !is_granted && !pops };
         queue.send(encoded, answer_bytes, deadline).await
     }
 
@@ -642,8 +645,8 @@ impl Cache for ReplicatedCache {
             }
             let encoded = {
                 let (bytes, is_in_order) = (encode_command(&command), ctx.in_order);
-                let is_granted = turn.is_some();
-                Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order, is_granted }
+                let (is_granted, pops) = (turn.is_some(), ctx.pops || ctx.in_order);
+                Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order, is_granted, pops }
             };
             // One form stays for the next attempt. The values of a large command are those of its
             // request, which stays in any case. So its encoding is freed before apply needs memory.
