@@ -18,7 +18,7 @@
 
 mod disk_admission;
 mod fingerprints;
-pub(super) mod grants;
+mod grants;
 pub(super) mod membership;
 pub(super) mod peer_port;
 pub(super) mod pieces;

@@ -36,7 +36,7 @@ use crate::{
     error::{Error, Result},
     memory,
     observe::step,
-    raft::Node,
+    raft::{Grant, Node, Wanted},
     threshold,
 };
 
@@ -50,18 +50,6 @@ const SMALL_PART: usize = 1024;
 const COPIES: usize = 2;
 /// A grant is late after this time.
 const LATE: Duration = Duration::from_millis(500);
-
-/// What a grant is for, with its bytes.
-#[derive(Debug, Clone, Copy)]
-pub enum Wanted {
-    /// One large command, with the memory of its [`Cost`](crate::state::Cost).
-    Command(usize),
-    /// A message with other writes.
-    Message(usize),
-}
-
-/// The permission to send, until it is dropped.
-pub type Grant = Box<dyn Send>;
 
 /// The grants of a leader, and what a follower has sent without one.
 #[derive(Debug, Default)]

@@ -38,7 +38,7 @@ use crate::{
         raft::{self as pb, peer_client::PeerClient},
     },
     raft::{
-        Grant, Wanted, convert,
+        convert,
         lease_rules::{Lease, Sequence},
         peers,
         quorum::Witness,
@@ -59,6 +59,18 @@ pub struct EncodedCommand {
     /// one, or if later commands must not overtake it.
     pub may_wait: bool,
 }
+
+/// What a [grant](crate::raft::Node::grant) is for, with its bytes.
+#[derive(Debug, Clone, Copy)]
+pub enum Wanted {
+    /// One large command, with the memory of its [`Cost`](crate::state::Cost).
+    Command(usize),
+    /// A message with other writes.
+    Message(usize),
+}
+
+/// The permission to send, until it is dropped.
+pub type Grant = Box<dyn Send>;
 
 /// The most bytes in a member's figures: an hour of samples, and hits and misses of the most
 /// keyspaces.

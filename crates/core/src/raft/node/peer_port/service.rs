@@ -35,9 +35,10 @@ use crate::{
         leadership::view::LeaderTransfer,
         lease_rules::{Lease, Sequence},
         milestones::Milestone,
-        node::{Node, grants::Wanted},
+        node::Node,
         peers::{
             MAX_MESSAGE_BYTES, calls,
+            client::Wanted,
             connection::TAKES_WRITES,
             handshake::Header,
             membership_request::{self, MembershipRequest},
