@@ -69,9 +69,11 @@ pub(super) fn serve(
     let redis = has_redis.then(|| api::redis::serve(redis, of_redis, Box::pin(stopped(stop))));
     async move {
         tokio::select! {
-            (served, _) = join(grpc, OptionFuture::from(redis)) => served,
-            never = isolation => match never {},
+            // The first clients must find the free memory measured, or they could borrow none.
+            biased;
             never = pressure => match never {},
+            never = isolation => match never {},
+            (served, _) = join(grpc, OptionFuture::from(redis)) => served,
         }
     }
 }
