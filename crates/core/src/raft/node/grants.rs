@@ -2,7 +2,7 @@
 //!
 //! The leader must read whatever a member sends, or the small writes behind it would wait. So a
 //! member asks before it sends much, and keeps the grant until it has the outcome. The leader's own
-//! large commands wait in the same queue. So the number of members does not change what it needs.
+//! large commands wait in the same queue.
 //!
 //! | what is sent | needs a grant | always granted |
 //! |---|---|---|
