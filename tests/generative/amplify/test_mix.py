@@ -47,6 +47,7 @@ EMPTYING = ("flushdb", "swapdb", "grpc.flushkeyspace", "grpc.createkeyspace", "g
 #: Loads that need much more memory than a node has, unless they wait for it at the right place.
 DEADLY = {
     "large-writes-of-all-members": (5, 512, "the largest (MSET|PUBLISH)"),
+    "replays": (3, 256, "PlanRecovery.*64 clients|the largest (MSET|PUBLISH)"),
     "returned-strings": (3, 256, r"return_(value|previous).*64 clients; \d+ x largest string"),
 }
 

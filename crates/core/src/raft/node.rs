@@ -111,6 +111,8 @@ pub struct Node {
     /// How many commands this node has refused because disks were full.
     disk_refusals: AtomicU64,
     grants: Grants,
+    /// Held while the log is applied to a copy of the state, which may take much memory.
+    turn_of_replay: Arc<tokio::sync::Mutex<()>>,
     /// Held while a large command is proposed in steps.
     turn_of_pieces: tokio::sync::Mutex<()>,
     /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).

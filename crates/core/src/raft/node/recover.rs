@@ -55,8 +55,12 @@ impl Node {
         &self,
         look: impl FnOnce(&Machine) -> T + Send + 'static,
     ) -> Result<T> {
+        let held = (self.turn_of_replay.clone().lock_owned().await, crate::memory::Hold::frozen());
         let (machine, log) = (self.state().read().clone(), self.log().clone());
-        let applied = move || apply_log(machine, &log, u64::MAX).map(|machine| look(&machine));
+        let applied = move || {
+            let _held = held;
+            apply_log(machine, &log, u64::MAX).map(|machine| look(&machine))
+        };
         let done = tokio::task::spawn_blocking(applied).await;
         let done = done.unwrap_or_else(|panic| Err(io::Error::other(panic)));
         done.map_err(|why| Error::Unavailable(format!("the log cannot be applied: {why}")))

@@ -224,6 +224,7 @@ impl Node {
             removal_allowance: RemovalAllowance::default(),
             disk_refusals: 0.into(),
             grants: Default::default(),
+            turn_of_replay: Default::default(),
             turn_of_pieces: Default::default(),
             hung_disks: Mutex::default(),
             votes_withheld_until: Instant::now() + Duration::from_millis(quiet),
