@@ -13,6 +13,11 @@ async fn five_voters() -> (Cluster, Network, [usize; 5]) {
     cluster.start_all();
     cluster.wait_ready().await;
     let leader = cluster.leader().await;
+    // The last voters may be ready before their promotion is committed, which takes two entries.
+    for _ in 0..2 {
+        cluster.accepts_write(leader).await;
+        cluster.converged().await;
+    }
     (cluster, network, [0, 1, 2, 3, 4].map(|offset| (leader + offset) % 5))
 }
 
