@@ -29,7 +29,9 @@ pub(crate) struct Assembly {
     pub(crate) id: u64,
     /// When the pieces are dropped, unless another one arrives.
     pub(crate) deadline: UnixMillis,
-    pub(crate) bytes: Arc<Vec<u8>>,
+    /// Usually one part has all pieces. Once a frozen copy shares that, each further piece is a
+    /// part, or every such copy would keep the earlier pieces once more.
+    pub(crate) parts: Vec<Arc<Vec<u8>>>,
 }
 
 impl Assembly {
@@ -43,24 +45,46 @@ impl Assembly {
         expected: usize,
         clock: UnixMillis,
     ) -> Option<Self> {
-        let before = before.filter(|one| one.id == id && one.bytes.len() as u64 == at);
-        let mut bytes = before.map(|one| one.bytes).or_else(|| (at == 0).then(Arc::default))?;
-        let all = Arc::make_mut(&mut bytes);
-        all.reserve_exact(expected.saturating_sub(all.len()));
-        all.extend_from_slice(piece);
-        Some(Self { id, deadline: UnixMillis(clock.0.saturating_add(PIECE_TIMEOUT_MS)), bytes })
+        let before = before.filter(|one| one.id == id && one.len() as u64 == at);
+        let first = || (at == 0).then(|| vec![Arc::default()]);
+        let mut parts = before.map(|one| one.parts).or_else(first)?;
+        if let [only] = &mut parts[..]
+            && let Some(all) = Arc::get_mut(only)
+        {
+            all.reserve_exact(expected.saturating_sub(all.len()));
+            all.extend_from_slice(piece);
+        } else {
+            parts.push(Arc::new(piece.to_vec()));
+        }
+        Some(Self { id, deadline: UnixMillis(clock.0.saturating_add(PIECE_TIMEOUT_MS)), parts })
+    }
+
+    /// The bytes of all pieces so far.
+    pub(crate) fn len(&self) -> usize {
+        self.parts.iter().map(|part| part.len()).sum()
     }
 
     /// The whole command; `None` unless these are all of its pieces.
     pub(crate) fn into_command(self, id: u64, length: u64) -> Option<Command> {
-        let is_whole = self.id == id && self.bytes.len() as u64 == length;
-        decode_command(is_whole.then(|| Arc::unwrap_or_clone(self.bytes))?.into()).ok()
+        let (bytes, mut parts) = (self.len(), self.parts.into_iter());
+        let first = parts.next().filter(|_| self.id == id && bytes as u64 == length)?;
+        let mut all = Arc::try_unwrap(first).unwrap_or_else(|shared| {
+            let mut copy = Vec::with_capacity(bytes);
+            copy.extend_from_slice(&shared);
+            copy
+        });
+        all.reserve_exact(bytes - all.len());
+        parts.for_each(|part| all.extend_from_slice(&part));
+        decode_command(all.into()).ok()
     }
 }
 
-impl AsRef<[u8]> for Assembly {
+/// A part of an [`Assembly`], to decode it without a copy.
+struct Shared(Arc<Vec<u8>>);
+
+impl AsRef<[u8]> for Shared {
     fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        &self.0
     }
 }
 
@@ -99,14 +123,22 @@ impl Machine {
         of_pieces + (rebuilt.values().sum::<usize>() as u64).min(self.value_limit.allowance())
     }
 
-    /// Whether the pieces form a command that only sets strings, changes TTLs and deletes keys.
+    /// The bytes that joining the pieces would copy now, because frozen copies have shared them.
+    pub fn bytes_to_join(&self) -> u64 {
+        let is_own = |parts: &[_]| matches!(parts, [only] if Arc::strong_count(only) == 1);
+        self.assembly.as_ref().filter(|all| !is_own(&all.parts)).map_or(0, |all| all.len() as u64)
+    }
+
+    /// Whether the pieces are one part, and form a command that only sets strings, changes TTLs and
+    /// deletes keys.
     fn assembles_strings(&self) -> bool {
-        let whole = self.assembly.clone().map(|all| decode_command(Bytes::from_owner(all)));
+        let Some([only]) = self.assembly.as_ref().map(|all| &all.parts[..]) else { return false };
+        let whole = decode_command(Bytes::from_owner(Shared(Arc::clone(only))));
         let is_plain = |write: &&Operation| match write {
             Operation::Set { value_type, .. } => *value_type == ValueType::String,
             other => matches!(other, Operation::Touch { .. } | Operation::Delete { .. }),
         };
-        whole.and_then(Result::ok).is_some_and(|all| writes_of(&all.operation).iter().all(is_plain))
+        whole.is_ok_and(|all| writes_of(&all.operation).iter().all(is_plain))
     }
 }
 
@@ -145,4 +177,23 @@ pub fn in_pieces(
         encode_command(&Command::new(Operation::Piece { id, at: at as u64, length, memory, bytes }))
     });
     (pieces, last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frozen_copies_share_the_pieces() {
+        let command = Command::new(Operation::RaiseRevision(u64::MAX));
+        let (whole, mut assembly, mut frozen) = (encode_command(&command), None, Vec::new());
+        for (at, piece) in whole.chunks(1).enumerate() {
+            assembly = Assembly::add(assembly, 7, at as u64, piece, whole.len(), UnixMillis(0));
+            frozen.extend(assembly.clone());
+        }
+        let parts = frozen.iter().flat_map(|copy| &copy.parts);
+        let lengths = BTreeMap::from_iter(parts.map(|part| (Arc::as_ptr(part), part.len())));
+        assert_eq!(lengths.values().sum::<usize>(), whole.len());
+        assert_eq!(assembly.unwrap().into_command(7, whole.len() as u64), Some(command));
+    }
 }

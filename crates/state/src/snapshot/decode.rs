@@ -282,8 +282,8 @@ impl SnapshotDecoder {
             }
             ASSEMBLY => {
                 let (id, deadline) = (reader.varint()?, UnixMillis(reader.signed()?));
-                let bytes = Arc::new(reader.bytes()?.to_vec());
-                machine.assembly = Some(Assembly { id, deadline, bytes });
+                let parts = vec![Arc::new(reader.bytes()?.to_vec())];
+                machine.assembly = Some(Assembly { id, deadline, parts });
             }
             KEYSPACES => self.announced = take_keyspaces(machine, reader)?,
             RETIRED => {

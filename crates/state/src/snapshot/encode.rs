@@ -72,10 +72,11 @@ impl Sections {
         let has_fragments = machine.feature_level >= LARGE_VALUES_LEVEL;
         let most_bytes = if has_fragments { MAX_SECTION_BYTES } else { usize::MAX };
         let assembly = machine.assembly.into_iter().map(|pieces| {
-            let mut section = SectionWriter::new(ASSEMBLY, VERSION, pieces.bytes.len() + 32);
+            let mut section = SectionWriter::new(ASSEMBLY, VERSION, pieces.len() + 32);
             section.out.varint(pieces.id);
             section.out.signed(pieces.deadline.0);
-            section.out.bytes(&pieces.bytes);
+            section.out.varint(pieces.len() as u64);
+            pieces.parts.iter().for_each(|part| section.out.raw(part));
             section
         });
         // Whether a small collection is written inside its entry. Below `PACKED_LEVEL`, its
