@@ -71,7 +71,8 @@ pub use command::messages::{MESSAGES_LEVEL, Messages, Published};
 pub use command::operation::Operation;
 pub use command::touches::{Extent, Right, Touched};
 pub use command::value_limit::{
-    LARGE_VALUES_LEVEL, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Longest, ValueLimit,
+    ANSWERED_ELEMENT_BYTES, LARGE_VALUES_LEVEL, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES,
+    Longest, ValueLimit,
 };
 pub use command::*;
 pub use elements::fields::{Field, Fields};

@@ -65,6 +65,25 @@ fn an_answer_that_is_too_large_takes_back_all_writes() {
 }
 
 #[test]
+fn a_transaction_cannot_return_millions_of_tiny_elements() {
+    let all = Wanted::Elements { span: Span::ALL, backwards: false, skip: 0, most: u64::MAX };
+    let all = CollectionQuery { value_type: ValueType::List, wanted: all };
+    let limit = ValueLimit::of_memory(256 << 20);
+    let most = limit.answered_elements() / 1000;
+    for (level, reads, is_applied) in [(8, most, true), (8, most + 1, false), (7, most + 1, true)] {
+        let mut machine = machine_at(level);
+        apply_one(&mut machine, Operation::SetValueLimit(limit.bytes() as u64));
+        apply_one(&mut machine, push(vec![Bytes::new(); 1000]));
+        let mut then = vec![TxnOperation::Query("queue".into(), all.clone()); reads];
+        then.insert(0, TxnOperation::Write(set("job", "1")));
+        let txn = Operation::Txn(Txn { then, independent: true, ..Txn::default() });
+        let outcome = apply_one(&mut machine, txn).outcome;
+        assert_eq!(outcome.elements(), if is_applied { reads * 1000 } else { 0 });
+        assert_eq!(copy(&machine).get(&"job".into()).is_some(), is_applied);
+    }
+}
+
+#[test]
 fn every_form_of_a_write_has_the_same_size() {
     let limit = ValueLimit::of_memory(256 << 20);
     let forms: [fn(Vec<Bytes>) -> Operation; 4] = [

@@ -77,6 +77,10 @@ def bulk(limit_mib: int) -> list[Load]:
     def multi(count: int, length: int) -> list[list]:
         return [["MULTI"], *sets(count, length), ["EXEC"]]
 
+    def reads_of_tiny_elements() -> list[list]:
+        stored = [["RPUSH", "tiny", *[""] * 4000], ["LTRIM", "tiny", 0, 3999]]
+        return [*stored, ["MULTI"], *[["LRANGE", "tiny", 0, -1]] * 1000, *sets(1, 1), ["EXEC"]]
+
     fillers = write_bytes // (FILLER_BYTES + 16)
     return [
         crowd("the largest MSET", 3, lambda: mset(fillers, FILLER_BYTES)),
@@ -84,6 +88,7 @@ def bulk(limit_mib: int) -> list[Load]:
         crowd("MSET of the most keys", 1, lambda: mset(keys, 1)),
         crowd("MSET of half as many keys", 3, lambda: mset(keys // 2, 1)),
         crowd("MULTI of many keys", 1, lambda: multi(keys // 4, 1)),
+        crowd("MULTI that returns the most elements", 3, reads_of_tiny_elements),
         crowd("MSET of 4 MB", 10, lambda: mset(1800, FILLER_BYTES)),
         crowd("SET of 1 MB", 50, lambda: sets(1, 1_000_000)),
         crowd("a pipeline of SET", 50, lambda: sets(200, FILLER_BYTES)),

@@ -47,6 +47,7 @@ EMPTYING = ("flushdb", "swapdb", "grpc.flushkeyspace", "grpc.createkeyspace", "g
 #: Loads that need much more memory than a node has, unless they wait for it at the right place.
 DEADLY = {
     "large-writes-of-all-members": (5, 512, "the largest (MSET|PUBLISH)"),
+    "tiny-elements": (3, 256, "the most elements|a pipeline of SET"),
     "replays": (3, 256, "PlanRecovery.*64 clients|the largest (MSET|PUBLISH)"),
     "returned-strings": (3, 256, r"return_(value|previous).*64 clients; \d+ x largest string"),
 }
@@ -149,7 +150,8 @@ class Mix:
             clients.append(pool.submit(self.repair, kind, size, end))
             if number % 4 == 3:
                 said = cluster.back_up(choose(targets))
-                self.results[re.sub(r"[\d.,]+", "_", said.strip())[:100]] += 1
+                assert "backed up" in said, said
+                self.results["backups"] += 1
             for client in clients:
                 client.result()
         if number % 4 == 2:

@@ -12,7 +12,8 @@
 //! | both, and the returned values, of an entry | the same for many commands | `EntryFull` |
 //!
 //! From [`STOPPING_LEVEL`] on, an entry is also full once its [visits](Visit) have taken
-//! [`LONG_STEPS`].
+//! [`LONG_STEPS`], and a transaction returns only a limited
+//! [number of elements](ValueLimit::answered_elements): tiny ones take far more than their bytes.
 //!
 //! The counts depend only on keys and values, never on reference counts, the shape of a tree or the
 //! allocator. So all nodes agree. Every rule here is replicated state: a change needs a new feature
@@ -31,7 +32,10 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{STOPPING_LEVEL, ValueLimit, elements::MAX_RUN_BYTES, error::Rejection, map::Record};
+use crate::{
+    ANSWERED_ELEMENT_BYTES, STOPPING_LEVEL, ValueLimit, elements::MAX_RUN_BYTES, error::Rejection,
+    map::Record,
+};
 
 /// From this feature level on, apply is metered, and all members share large values.
 pub const METERED_LEVEL: u32 = 6;
@@ -78,6 +82,8 @@ pub(crate) struct Meter {
     spent: u64,
     /// The time of the entry's visits. `None` below [`STOPPING_LEVEL`].
     visits: Option<usize>,
+    /// The most elements that a transaction returns. `None` below [`STOPPING_LEVEL`].
+    most_answered: Option<usize>,
     /// The bytes of the command's large copies.
     copied: u64,
     write: WriteCount,
@@ -113,7 +119,16 @@ impl Meter {
     pub(crate) fn begin_command(&mut self, feature_level: u32, limit: ValueLimit) {
         self.allowance = (feature_level >= METERED_LEVEL).then(|| limit.allowance());
         self.visits = self.visits.or((feature_level >= STOPPING_LEVEL).then_some(0));
+        self.most_answered = (feature_level >= STOPPING_LEVEL).then(|| limit.answered_elements());
         self.copied = 0;
+    }
+
+    /// # Errors
+    /// `AnswerTooLarge` if a transaction may not return so many elements.
+    pub(super) fn check_answer(&self, elements: usize) -> Result<(), Rejection> {
+        let exceeded = self.most_answered.filter(|most| elements > *most);
+        let limit = exceeded.map(|most| (most * ANSWERED_ELEMENT_BYTES) as u64);
+        limit.map_or(Ok(()), |limit| Err(Rejection::AnswerTooLarge { limit }))
     }
 
     /// Counts visits of stored elements, which the request does not carry.

@@ -163,7 +163,7 @@ impl Change<'_> {
     fn branch(&mut self, branch: &[TxnOperation], txn: &Txn) -> Result<Vec<Outcome>, Rejection> {
         // With `hashed_reads`, the proposing node knows the results from its run on a snapshot.
         let (independent, has_results) = (txn.independent, txn.hashed_reads.is_none());
-        let (mut answered, mut large) = (0, 0);
+        let (mut answered, mut large, mut elements) = (0, 0, 0);
         let mut results = Vec::with_capacity(if has_results { branch.len() } else { 0 });
         for (index, operation) in branch.iter().enumerate() {
             let outcome = self.step(txn, index, operation)?;
@@ -180,6 +180,8 @@ impl Change<'_> {
             if answered - large > self.answer_limit {
                 return Err(Rejection::AnswerTooLarge { limit: self.answer_limit as u64 });
             }
+            elements += outcome.elements();
+            self.meter.check_answer(elements)?;
             results.extend(has_results.then_some(outcome));
         }
         Ok(results)

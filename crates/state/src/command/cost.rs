@@ -9,8 +9,9 @@ use std::{cell::LazyCell, ops::Deref};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    CollectionQuery, Command, DELETE_SLICE, Edit, Elements, LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS,
-    MAX_KEYSPACES, MAX_VALUE_BYTES, Machine, Operation, Txn, TxnOperation, ValueType, Wanted,
+    ANSWERED_ELEMENT_BYTES, CollectionQuery, Command, DELETE_SLICE, Edit, Elements,
+    LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS, MAX_KEYSPACES, MAX_VALUE_BYTES, Machine, Operation,
+    Txn, TxnOperation, ValueLimit, ValueType, Wanted,
     apply::{ELEMENT_BYTES, Visit},
     eviction::EVICTION_SLICE,
     keyspace::Keyspace,
@@ -46,6 +47,8 @@ pub struct Cost {
     pub returned_values: usize,
     /// The bytes of the elements that it would return now.
     pub returned_elements: usize,
+    /// The number of those elements.
+    pub answered: usize,
     /// The elements of lists that it compares.
     pub compared: usize,
     /// The [bytes](crate::Published::bytes) of its Pub/Sub messages.
@@ -90,6 +93,12 @@ impl Cost {
         self.overhead > MANY_OPERATIONS_MEMORY
     }
 
+    /// The memory of the values that apply creates, and of the elements that it returns.
+    pub fn created_bytes(&self, limit: ValueLimit) -> u64 {
+        let answer = self.answered.min(limit.answered_elements()) * ANSWERED_ELEMENT_BYTES;
+        (self.growth as u64).min(limit.allowance()) + answer as u64
+    }
+
     fn max(self, other: Self) -> Self {
         Self {
             steps: self.steps.max(other.steps),
@@ -98,6 +107,7 @@ impl Cost {
             growth: self.growth.max(other.growth),
             returned_values: self.returned_values.max(other.returned_values),
             returned_elements: self.returned_elements.max(other.returned_elements),
+            answered: self.answered.max(other.answered),
             compared: self.compared.max(other.compared),
             published: self.published.max(other.published),
             overhead: self.overhead.max(other.overhead),
@@ -332,6 +342,7 @@ impl<'a> Estimate<'a> {
         let bytes = count.saturating_mul(of.counted / of.elements.max(1)).min(limit);
         self.cost.visits += visit.of(count);
         self.cost.returned_elements += bytes;
+        self.cost.answered = self.cost.answered.saturating_add(count);
         self.add_metered(bytes);
     }
 

@@ -29,6 +29,11 @@ impl Outcome {
         self.sum(|found| found.value.len(), CollectionResult::memory_bytes)
     }
 
+    /// How many elements it returns.
+    pub fn elements(&self) -> usize {
+        self.sum(|_| 0, |picked| picked.elements.len())
+    }
+
     /// The bytes of its largest value or element, if that is a large one.
     pub(crate) fn large_bytes(&self) -> usize {
         match self {

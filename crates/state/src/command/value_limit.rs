@@ -13,6 +13,8 @@ use crate::{
 
 /// The feature level that has values above [`MAX_VALUE_BYTES`], and commands in pieces.
 pub const LARGE_VALUES_LEVEL: u32 = 5;
+/// The memory of a returned element besides its bytes: in the outcome, and in the reply.
+pub const ANSWERED_ELEMENT_BYTES: usize = 128;
 /// The longest value of any cluster, in bytes.
 pub const LARGEST_VALUE_BYTES: usize = 64 * MIB;
 /// The longest element. The name of a field, or the id of a stream's entry, comes on top.
@@ -81,6 +83,12 @@ impl ValueLimit {
     /// limit, which a full node has free.
     pub fn allowance(self) -> u64 {
         2 * self.txn_bytes() as u64
+    }
+
+    /// The most elements that a transaction returns. With their objects in a reply, they take about
+    /// the allowance.
+    pub fn answered_elements(self) -> usize {
+        self.allowance() as usize / ANSWERED_ELEMENT_BYTES
     }
 
     /// The most keys that a command or a transaction writes.
