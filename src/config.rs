@@ -48,7 +48,7 @@ pub use machine::{Machine, cgroup, hostname};
 pub use settings::{Given, MIN_HISTORY_BYTES, Settings};
 
 /// The lowest memory limit. With less, a node under load is killed before it holds any useful data:
-/// see `admission::accounts`.
+/// see `admission::layout`.
 const MIN_MEMORY_LIMIT_BYTES: u64 = 128 << 20;
 
 /// Who may connect without TLS although the node has credentials.

@@ -32,7 +32,7 @@ use tokio::{
 
 use self::{lifecycle::Lifecycle, own_thread::OwnThread, security::Security};
 use crate::{
-    admission::{Heartbeat, PortGroup, accounts, event_loop::blocking},
+    admission::{Heartbeat, Limits, PortGroup, event_loop::blocking, layout::queue_bytes},
     api,
     cluster::{self, ReplicaSource, bootstrap::record_file::RecordFile, self_check::MissingVoters},
     config::{MIN_HISTORY_BYTES, ServeConfig, Settings},
@@ -329,8 +329,8 @@ fn open_data(
         on_wait: |wait| blocking(wait),
         group: raft::GROUP,
         disk_limit: DiskLimit(config.settings.disk_limit.map(|size| size.0)),
-        tail_bytes: accounts::LOG_TAIL.bytes(config.memory_limit_bytes).min(defaults.tail_bytes),
-        waiting_bytes: accounts::LOG_QUEUE.bytes(config.memory_limit_bytes),
+        tail_bytes: queue_bytes(config.memory_limit_bytes).min(defaults.tail_bytes),
+        waiting_bytes: queue_bytes(config.memory_limit_bytes),
         ..defaults
     };
     let work = options.disk_work.clone();
@@ -436,7 +436,7 @@ impl Server {
             addresses: config.shards.clone(),
             resolver,
             tls: security.to_peers.clone(),
-            message_bytes: accounts::SHARD_MESSAGES.bytes(config.memory_limit_bytes),
+            message_bytes: 2 * Limits::of_memory(config.memory_limit_bytes).answer_bytes,
             history: history.clone(),
         };
         let router = Router::new(options, host.clone(), bootstrap.waiting());

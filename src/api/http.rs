@@ -32,6 +32,7 @@ use tokio::{net::TcpListener, sync::Mutex};
 
 use self::page::StatusPage;
 use crate::{
+    admission::audit::audited,
     admission::{Connection, Heartbeat, PortGroup, event_loop::blocking},
     net::{self, Handler, Http1},
     observe::{Exposition, KeyspaceSample, Metrics, ReadCount},
@@ -94,13 +95,13 @@ impl Handler for SharedSite {
 
     fn answer(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Self::Answer {
         let (site, connection) = (Arc::clone(&self.0), Arc::clone(connection));
-        Box::pin(async move {
+        Box::pin(audited(async move {
             let answer = site.respond(&request, &connection);
             match PROBES.contains(&request.uri().path()) {
                 true => answer.await,
                 false => site.beside_probes(answer).await,
             }
-        })
+        }))
     }
 }
 

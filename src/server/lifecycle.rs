@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{StopReason, storage};
 use crate::{
-    admission::{accounts, event_loop::blocking},
+    admission::{event_loop::blocking, layout::queue_bytes},
     cluster::{
         self, OnMajorityLost, ReplicaSource,
         bootstrap::{
@@ -97,7 +97,7 @@ impl Lifecycle {
             election_timeout_min_ms: self.config.settings.election_timeout_min_ms,
             election_timeout_max_ms: self.config.settings.election_timeout_max_ms,
             snapshot_log_bytes: self.config.settings.snapshot_log_bytes.0,
-            queued_bytes: accounts::PROPOSALS.bytes(self.config.memory_limit_bytes),
+            queued_bytes: queue_bytes(self.config.memory_limit_bytes),
             read_leases: self.config.settings.read_leases,
             founders: founders.map(|set| raft::founders(&set)).unwrap_or_default(),
         };

@@ -122,6 +122,8 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
             let expires = [Judge::Expiry, Judge::Locks, Judge::Renewals].into_iter().any(judges);
             plan.drills && plan.round_trip_ms > 0 && !plan.promises && !expires
         }
+        // The simulation has no memory limit. `test_permits.py` finds it.
+        Bug::UnpermittedReply => return None,
         Bug::NextLevel | Bug::EarlierLevel | Bug::PreviousLevel => return None,
     })
 }

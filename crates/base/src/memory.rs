@@ -2,7 +2,7 @@
 //!
 //! # Purpose
 //! The data and the buffers have limits of their own (`admission::memory_budget`). All other memory
-//! is one shared reserve, and is measured. Memory is *short* above one of two [`Watermarks`].
+//! is measured (`admission::pool`). Memory is *short* above one of two [`Watermarks`].
 //!
 //! Snapshots, backups, moves, scans and long requests read copy-on-write copies of the state, which
 //! retain the values that writes replace meanwhile. Such work has a [`Hold`] while it runs. A hold
@@ -50,12 +50,8 @@ const MIB: u64 = 1 << 20;
 const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
 /// The level is `Tight`, and idle caches are freed, this far below the `used` watermark.
 const TRIM_BYTES: u64 = 8 * MIB;
-/// What Raft takes without asking: an append as it arrives, its entry, and its new values.
-pub const RAFT_BYTES: u64 = 16 * MIB;
 /// The range of the random pause before each check of `exhaustion`.
 const EXHAUSTION_CHECK_MS: Range<u64> = 50..250;
-/// For how long a [`promise`] holds.
-const PROMISE_TTL: Duration = Duration::from_secs(2);
 /// How often waiting work looks at the memory again.
 pub const POLL: Duration = Duration::from_millis(2);
 
@@ -84,13 +80,8 @@ impl Watermarks {
     }
 
     /// Requests may raise the resident memory halfway from its watermark to the limit.
-    fn ceiling(&self) -> u64 {
+    pub fn ceiling(&self) -> u64 {
         self.resident.midpoint(self.limit)
-    }
-
-    /// Work that can wait or fail takes memory up to here. With Raft's, 3 % of the limit stay free.
-    pub fn pool(&self) -> u64 {
-        (self.limit / 100 * 97).saturating_sub(RAFT_BYTES).min(self.ceiling())
     }
 
     /// Whether a request may allocate `bytes`.
@@ -187,24 +178,6 @@ struct Process {
     holds: Holds,
     /// For how many microseconds writes have waited.
     waited_us: AtomicU64,
-    /// The last [`promise`].
-    promised: Mutex<Option<Promise>>,
-}
-
-/// Memory that is reserved for a large write.
-#[derive(Debug, Clone, Copy)]
-struct Promise {
-    bytes: u64,
-    expires: Instant,
-    /// Whether the bytes were in use when they were promised. That is measured only once, because
-    /// the write itself takes them later.
-    is_uncovered: bool,
-}
-
-impl Promise {
-    fn present() -> Option<Self> {
-        (*PROCESS.get()?.promised.lock()).filter(|promise| Instant::now() < promise.expires)
-    }
 }
 
 static PROCESS: OnceLock<Process> = OnceLock::new();
@@ -212,8 +185,8 @@ static PROCESS: OnceLock<Process> = OnceLock::new();
 /// Sets the memory limit of this process, once. The limit of its control group applies too.
 pub fn set_limit(limit: u64, group: Option<Cgroup>) {
     let (marks, meter) = (Watermarks::of(limit), Meter::with_limit(limit, group));
-    let (holds, waited_us, promised) = Default::default();
-    PROCESS.get_or_init(|| Process { marks, meter, holds, waited_us, promised });
+    let (holds, waited_us) = Default::default();
+    PROCESS.get_or_init(|| Process { marks, meter, holds, waited_us });
 }
 
 /// The watermarks, if this process has a limit.
@@ -242,15 +215,27 @@ pub fn would_be_short(bytes: u64) -> bool {
     })
 }
 
-/// The present pressure, if this process has a limit.
-pub fn pressure() -> Option<Pressure> {
+/// The present pressure, as if the process had `more` bytes. `None` if it has no limit.
+pub fn pressure(more: u64) -> Option<Pressure> {
     let Process { marks, meter, .. } = PROCESS.get()?;
     // Far below the watermarks, skip the slower statistics of the allocator.
     let usage = match meter.resident() {
-        resident if resident + TRIM_BYTES <= marks.used => Usage { resident, ..Usage::default() },
+        resident if resident + more + TRIM_BYTES <= marks.used => {
+            Usage { resident, ..Usage::default() }
+        }
         _ => meter.usage(),
     };
-    Some(marks.pressure(usage))
+    Some(marks.pressure(Usage { resident: usage.resident + more, ..usage }))
+}
+
+/// The resident memory of a process with a limit, at most a millisecond ago.
+pub fn resident() -> u64 {
+    PROCESS.get().map_or(0, |process| process.meter.resident())
+}
+
+/// Makes the next reading of the resident memory a new one.
+pub fn measure_again() {
+    PROCESS.get().iter().for_each(|process| process.meter.forget());
 }
 
 /// Whether a request may allocate `bytes` more.
@@ -258,57 +243,13 @@ pub fn has_room_for(bytes: u64) -> bool {
     PROCESS.get().is_none_or(|process| process.marks.has_room_for(process.meter.resident(), bytes))
 }
 
-/// Whether a large write may allocate `bytes` more. It needs only half of [`RAFT_BYTES`] beside the
-/// [promised](promise) ones, because its own entries are among Raft's.
-pub fn has_room_to_write(bytes: u64) -> bool {
-    PROCESS.get().is_none_or(|Process { marks, meter, .. }| {
-        let most = (marks.pool() + RAFT_BYTES / 2).min(marks.ceiling());
-        (meter.resident() + promised()).saturating_add(bytes) <= most
-    })
-}
-
-/// Whether a long request may allocate `bytes` more. It must leave the
-/// [promised](promise) bytes free, and those of Raft.
-pub fn has_unpromised_room_for(bytes: u64) -> bool {
-    bytes <= unpromised_room()
-}
-
-/// The most bytes for which [`has_unpromised_room_for`] holds.
-pub fn unpromised_room() -> u64 {
-    PROCESS.get().map_or(u64::MAX, |Process { marks, meter, .. }| {
-        marks.pool().saturating_sub(meter.resident()).saturating_sub(promised())
-    })
-}
-
-/// Reserves `bytes` for a large write that this node will have to apply. The promise replaces an
-/// earlier one, and expires unless it is renewed.
-pub fn promise(bytes: u64) {
-    if let Some(process) = PROCESS.get() {
-        let is_uncovered = bytes > 0 && !has_room_for(bytes) && {
-            // `return_free_pages` gives these pages back before the next entry.
-            let Usage { resident, spare, .. } = process.meter.usage();
-            let returned = if spare > TRIM_BYTES { spare } else { 0 };
-            !process.marks.has_room_for(resident.saturating_sub(returned), bytes)
-        };
-        let expires = Instant::now() + PROMISE_TTL;
-        *process.promised.lock() = Some(Promise { bytes, expires, is_uncovered });
-    }
-}
-
-/// The bytes of the present [`promise`].
-pub fn promised() -> u64 {
-    Promise::present().map_or(0, |promise| promise.bytes)
-}
-
-/// Waits until a [`promise`] is made for which too little memory is free. Requests that hold much
-/// memory, and can still be refused, must then give way.
-pub async fn uncovered_promise() {
-    if PROCESS.get().is_none() {
-        return pending().await;
-    }
-    while !Promise::present().is_some_and(|promise| promise.is_uncovered) {
-        tokio::time::sleep(POLL).await;
-    }
+/// As [`has_room_for`], once [`return_free_pages`] has run.
+pub fn can_make_room_for(bytes: u64) -> bool {
+    has_room_for(bytes)
+        || PROCESS.get().is_some_and(|Process { marks, meter, .. }| {
+            let Usage { resident, spare, .. } = meter.usage();
+            spare > TRIM_BYTES && marks.has_room_for(resident.saturating_sub(spare), bytes)
+        })
 }
 
 /// Counts bytes that the state has replaced or removed, and that holds may retain.
@@ -328,14 +269,14 @@ pub fn must_wait() -> bool {
     is_retained() && is_short()
 }
 
-/// Returns free pages to the system if the process is near its limit, or will be with the
-/// [promised](promise) bytes. Comes before each log entry, and each section of a new state.
+/// Returns free pages to the system if the process is near its limit, or will be with `more`
+/// bytes. Comes before each log entry, and each section of a new state.
 ///
 /// New values cannot reuse the pages of values of another size, and apply can replace the data
 /// faster than the allocator returns pages by itself.
-pub fn return_free_pages() {
+pub fn return_free_pages(more: u64) {
     if let Some(Process { marks, meter, .. }) = PROCESS.get()
-        && meter.resident() + promised() > marks.used
+        && meter.resident() + more > marks.used
         && meter.usage().spare > TRIM_BYTES
     {
         free_pages::purge();

@@ -143,6 +143,8 @@ pub enum Bug {
     EarlyReads,
     /// A key that a transaction deletes and writes again counts as new, so `SCAN` misses it.
     RenumberedKey,
+    /// The reply to a unary gRPC call is built before it has a permit.
+    UnpermittedReply,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

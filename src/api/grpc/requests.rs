@@ -13,13 +13,16 @@ use futures::FutureExt;
 use hyper::{HeaderMap, body::Body};
 use tokio::{
     task::yield_now,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 use tonic::metadata::MetadataMap;
 
 use super::{MAX_REQUEST_BYTES, errors, large_values::most_request_bytes, paced::Caller};
 use crate::{
-    admission::{Admission, ClientWait, Loan, REQUEST_PATIENCE, RequestBudget, RequestMemory},
+    admission::{
+        Admission, ClientWait, Loan, MEDIUM_BYTES, REQUEST_PATIENCE, RequestBudget, RequestMemory,
+        pool::{Permit, Rank},
+    },
     error::{Error, Result},
     net::RequestBody,
 };
@@ -166,14 +169,29 @@ impl Requests {
         Ok(())
     }
 
+    /// Waits until the pool has memory for `bytes` more of a large message.
+    async fn grow(&mut self, permit: &mut Permit, bytes: usize) -> Result<()> {
+        if !permit.renew(bytes, Rank::Write) {
+            self.client_wait = None;
+            let (begun, _paused) = (Instant::now(), self.body.pause());
+            let taken = Box::pin(timeout(self.memory_wait_left, Permit::take(bytes))).await;
+            *permit = taken.map_err(|_| Error::no_memory(bytes))?;
+            self.memory_wait_left = self.memory_wait_left.saturating_sub(begun.elapsed());
+        }
+        Ok(())
+    }
+
     /// The next bytes. They are copied only if they come in several frames.
     async fn take(&mut self, caller: &Caller, length: usize) -> Result<Bytes> {
         if self.data.len() >= length {
             return Ok(self.data.split_to(length));
         }
-        let mut joined = BytesMut::new();
+        let (mut joined, mut permit) = (BytesMut::new(), Permit::default());
         while joined.len() < length {
             let missing = length - joined.len();
+            if length > MEDIUM_BYTES && self.loan.is_none() {
+                self.grow(&mut permit, missing).await?;
+            }
             if !self.fill(caller, true).await? {
                 return Err(errors::unreadable(&format!("the message lacks {missing} bytes")));
             }
@@ -231,6 +249,7 @@ impl Requests {
         /// The task yields after each slice of this many decompressed bytes.
         const SLICE_BYTES: usize = 64 * 1024;
         let (mut decoder, mut message) = (GzDecoder::new(compressed), Vec::new());
+        let mut permit = Permit::default();
         loop {
             let read = decoder.by_ref().take(SLICE_BYTES as u64).read_to_end(&mut message);
             let read = read.map_err(|why| errors::unreadable(&format!("it is no gzip: {why}")))?;
@@ -242,6 +261,10 @@ impl Requests {
             if is_whole {
                 message.shrink_to_fit();
                 return Ok(message.into());
+            }
+            if message.len() > MEDIUM_BYTES {
+                // The vector doubles.
+                self.grow(&mut permit, message.len()).await?;
             }
             yield_now().await;
         }

@@ -32,6 +32,7 @@ use crate::{
     admission::{AddressPlace, RequestMemory, RequestPermit, StreamPlace},
     error::{Error, Result},
     net::RequestBody,
+    planted::{self, Bug},
     service::Ctx,
 };
 
@@ -59,6 +60,7 @@ where
         method(Arc::clone(&caller.api), parts::decode(arrived.message)?, arrived.ctx).await
     };
     let answer = match done.await {
+        Ok(answer) if planted::has(Bug::UnpermittedReply) => Lazy::Ready(answer.into_lazy().make()),
         Ok(answer) => answer.into_lazy(),
         Err(error) => return refuse(&caller.api, &error),
     };

@@ -1,4 +1,4 @@
-//! Writes that exceed the accounts of a node wait, and are not refused.
+//! Writes that exceed the budgets of a node wait, and are not refused.
 
 use futures::future::join_all;
 

@@ -98,6 +98,11 @@ impl Meter {
         self.kernel().map_or_else(|| self.heap().resident, |[resident, _]| resident)
     }
 
+    /// Forgets the cached reading of the kernel.
+    pub(super) fn forget(&self) {
+        *self.kernel.0.lock() = None;
+    }
+
     pub(super) fn usage(&self) -> Usage {
         let heap = self.heap();
         let Some([resident, code]) = self.kernel() else { return heap };

@@ -1,11 +1,11 @@
-//! How the [state's share](accounts::STATE) of a node's memory limit is divided.
+//! How the [data's part](Layout::data) of a node's memory limit is divided.
 //!
-//! Keys and values (*entries* here) may take seven eighths of that share. The last eighth is for
+//! Keys and values (*entries* here) may take seven eighths of that part. The last eighth is for
 //! the watch history, sessions, locks and the allocator's rounding. If these need more, the excess
 //! lowers the limit for entries. The result is the *usable memory*: see [`MemoryBudget::usable`].
 
 use crate::{
-    admission::accounts,
+    admission::layout::Layout,
     state::{HISTORY_PART, LimitsInfo, MAX_HISTORY_BYTES, SESSIONS_PART},
 };
 
@@ -27,7 +27,7 @@ pub struct MemoryBudget {
 impl MemoryBudget {
     /// Divides a memory limit.
     pub fn of(limit: u64) -> Self {
-        let state = accounts::STATE.of(limit);
+        let state = Layout::of(limit).data;
         // Entries get at least 1/16 of the limit. This minimum applies below 147 MiB, and assumes
         // that the node's buffers are not full. The state then grows to 8/7 of it.
         let entries = (state - state / 8).max(limit / 16);

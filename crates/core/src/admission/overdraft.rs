@@ -1,8 +1,8 @@
 //! Lets open transactions wait for memory without a deadlock.
 //!
-//! The size of a `MULTI` is unknown until its `EXEC`, so half-sent transactions can fill their
-//! account (`client_bytes`), and none could finish. So one transaction at a time gets the
-//! *overdraft*, the permission to exceed the account, and the others wait.
+//! The size of a `MULTI` is unknown until its `EXEC`, so half-sent transactions can fill
+//! `client_bytes`, and none could finish. So one transaction at a time gets the *overdraft*, the
+//! permission to exceed that limit, and the others wait.
 //!
 //! # Invariants
 //! - A transaction that waits here holds no memory of the `RequestBudget`, which `EXEC` needs.
@@ -43,7 +43,7 @@ const MESSAGE_BYTES: usize = 1024 * 1024;
 pub(super) struct OverdraftQueue {
     /// The one overdraft.
     permit: Arc<Semaphore>,
-    /// Signals that the account may have free memory again.
+    /// Signals that memory may be free again.
     freed: Notify,
     waiting: AtomicUsize,
     /// How many overdrafts have ended with an unfinished transaction, because their clients
@@ -106,7 +106,7 @@ impl OverdraftQueue {
     }
 }
 
-/// The permission to exceed the account, until it is dropped.
+/// The permission to exceed `client_bytes`, until it is dropped.
 pub(super) struct Overdraft {
     _permit: OwnedSemaphorePermit,
     /// Set while the client must send the rest of its transaction.

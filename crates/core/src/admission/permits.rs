@@ -5,8 +5,8 @@
 //! and owns the budgets of memory.
 //!
 //! # The budget
-//! Clients share the node's free memory, as [`Loan`]s. So that none can starve another on a full
-//! node, each use also has a guaranteed part:
+//! Clients share the free memory of the [`pool`], as [`Loan`]s. So that none can starve another on
+//! a full node, each use also has a guaranteed part:
 //! - [`RequestBudget`]: what has arrived and has not run.
 //! - [`Admission::keep`]: what a client keeps for as long as it likes, such as the queue of
 //!   MULTI.
@@ -37,11 +37,13 @@ use tokio::{
 
 use super::{
     AddressPlace, Connection, Loan, PortGroup, RequestBudget, ResponseBudget, SoftLimit, WorkPool,
-    accounts,
+    audit,
     backlog::Backlog,
+    layout::queue_bytes,
     overdraft::{Grant, Overdraft, OverdraftQueue},
+    pool::{self, Rank},
     request_budget::{MEDIUM_BYTES, REQUEST_PATIENCE},
-    transfer_time, wait_for_memory,
+    transfer_time,
 };
 use crate::{
     context::{Ctx, Owner},
@@ -116,16 +118,18 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The default limits, with the [`accounts`] of a node that has this memory limit.
+    /// The default limits of a node that has this memory limit.
     pub fn of_memory(limit: Option<u64>) -> Self {
+        const MIB: usize = 1 << 20;
+        let queue = limit.map_or(256 * MIB, |_| queue_bytes(limit));
         Self {
             in_flight_requests: 4096,
-            in_flight_bytes: accounts::REQUESTS.bytes(limit),
-            answer_bytes: accounts::REPLIES.bytes(limit),
-            work_bytes: accounts::LONG_REQUEST.bytes(limit),
-            client_bytes: accounts::CLIENT_STATE.bytes(limit),
+            in_flight_bytes: queue,
+            answer_bytes: queue,
+            work_bytes: limit.map_or(1024 * MIB, |limit| limit as usize / 3),
+            client_bytes: (queue / 2).max(16 * MIB),
             scans: 64,
-            scan_view_bytes: accounts::SCAN_VIEWS.bytes(limit) as u64,
+            scan_view_bytes: (limit.unwrap_or(u64::MAX) / 16).min(1 << 30),
             pipelines: 1024,
             watches: LEAST_WATCHES,
             connections: 10_000,
@@ -255,7 +259,7 @@ impl Admission {
     pub fn new(limits: &Limits, metrics: Arc<Metrics>) -> Arc<Self> {
         let responses = ResponseBudget::with_reserve(limits.answer_bytes);
         let ports = PortGroup::default();
-        let bytes = |account: accounts::Account| account.beside(limits.answer_bytes);
+        let half = limits.answer_bytes / 2;
         Arc::new(Self {
             request_bytes: RequestBudget::new(
                 limits.in_flight_bytes,
@@ -276,10 +280,10 @@ impl Admission {
             watches: Counter::new(limits.watches),
             work: WorkPool::new(responses.clone(), limits.work_bytes),
             responses,
-            relayed: ResponseBudget::new(bytes(accounts::RELAYED_REPLIES)),
-            messages: Arc::new(SoftLimit::borrowing(bytes(accounts::MESSAGES), &ports)),
-            tracked_keys: Arc::new(SoftLimit::borrowing(bytes(accounts::TRACKED_KEYS), &ports)),
-            invalidations: Arc::new(SoftLimit::new(bytes(accounts::INVALIDATIONS))),
+            relayed: ResponseBudget::new(half),
+            messages: Arc::new(SoftLimit::borrowing(half, &ports)),
+            tracked_keys: Arc::new(SoftLimit::borrowing(half, &ports)),
+            invalidations: Arc::new(SoftLimit::new(half / 4)),
             ports,
         })
     }
@@ -333,8 +337,8 @@ impl Admission {
     }
 
     /// Waits until a request that names `keys` keys may be planned. No budget counts the operations
-    /// for its keys, so many keys need free memory. The largest requests also run one at a time,
-    /// while they hold the returned guard.
+    /// for its keys, so many keys need a permit of the pool. The largest requests also run one at a
+    /// time, while they hold the returned guard.
     ///
     /// # Errors
     /// `ResourceExhausted` if the turn or the memory does not come.
@@ -342,23 +346,23 @@ impl Admission {
         &self,
         keys: usize,
         patience: Duration,
-    ) -> Result<Option<OwnedMutexGuard<()>>> {
+    ) -> Result<(Option<OwnedMutexGuard<()>>, pool::Permit)> {
         /// Requests with more keys run one at a time. The budget of requests already lets only a
         /// few smaller ones run at once.
         const KEYS_OF_TURN: usize = 128 * 1024;
         /// The memory for one key: its operation, its request and its outcome.
         const KEY_BYTES: usize = 600;
         let bytes = keys * KEY_BYTES;
-        if bytes <= accounts::KEYS_OF_COMMAND.fixed() {
-            return Ok(None);
+        if bytes <= MEDIUM_BYTES {
+            return Ok(Default::default());
         }
         let (_step, mut turn) = (step("admission"), None);
         if keys > KEYS_OF_TURN {
             let locked = timeout(REQUEST_PATIENCE, Arc::clone(&self.many_keys).lock_owned()).await;
             turn = Some(locked.map_err(|_| self.request_bytes.refusal())?);
         }
-        let freed = timeout(patience, wait_for_memory(bytes as u64)).await;
-        freed.map(|()| turn).map_err(|_| Error::no_memory(bytes))
+        let permit = timeout(patience, pool::Permit::take(bytes)).await;
+        permit.map(|permit| (turn, permit)).map_err(|_| Error::no_memory(bytes))
     }
 
     /// How many pipelines are open.
@@ -474,10 +478,13 @@ impl Admission {
             _ if bytes == kept.bytes => return Ok(()),
             Some(_) if bytes < kept.bytes => {}
             // EXEC will copy the transaction.
-            Some(_) if !memory::has_room_for(bytes as u64) => return Err(Full::Node),
+            _ if bytes > kept.bytes.max(MEDIUM_BYTES) && pool::free(Rank::Write) < bytes as u64 => {
+                return Err(Full::Node);
+            }
             Some(overdraft) => overdraft.record_growth(kept.bytes, bytes, connection),
             None => self.resize_permit_or_loan(kept, bytes, keeper, connection)?,
         }
+        audit::allow(bytes.saturating_sub(kept.bytes));
         if bytes < std::mem::replace(&mut kept.bytes, bytes) {
             self.transactions.wake();
         }
@@ -636,7 +643,7 @@ pub struct Kept {
 }
 
 impl Kept {
-    /// Whether its transaction is the one that may exceed the account.
+    /// Whether its transaction is the one that may exceed `client_bytes`.
     pub fn overdraws(&self) -> bool {
         self.overdraft.is_some()
     }

@@ -37,8 +37,7 @@ use tokio::{
 };
 
 use super::{
-    Connection, HeldRequest, Shortage, accounts, permits::SMALL_BYTES,
-    response_budget::ResponseBudget,
+    Connection, HeldRequest, Shortage, audit, permits::SMALL_BYTES, response_budget::ResponseBudget,
 };
 use crate::{
     error::{Error, Result},
@@ -50,8 +49,9 @@ use crate::{
 pub const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
 /// About the most that a request has buffered by the time that it waits.
 const WAITING_BYTES: usize = 64 * 1024;
-/// The largest request that may use the reserve: 1 MiB of values in a thousand operations.
-pub(super) const MEDIUM_BYTES: usize = 1536 * 1024;
+/// The largest request that may use the reserve: 1 MiB of values in a thousand operations. A larger
+/// one also needs permits of the [`pool`](super::pool) while it arrives.
+pub const MEDIUM_BYTES: usize = 1536 * 1024;
 /// This many requests may always wait. More need free memory for their buffers.
 const FEW_WAITING: usize = 256;
 
@@ -105,6 +105,7 @@ impl RequestMemory {
     }
 
     fn add(memory: &mut Option<Self>, parts: [OwnedSemaphorePermit; 2], to: &Arc<Connection>) {
+        audit::allow(parts[1].num_permits());
         match memory {
             Some(memory) => {
                 memory.parts.iter_mut().zip(parts).for_each(|(own, more)| own.merge(more));
@@ -128,7 +129,7 @@ impl RequestBudget {
 
     pub(super) fn new(bytes: usize, responses: ResponseBudget, metrics: Arc<Metrics>) -> Self {
         let bytes = bytes.min(u32::MAX as usize);
-        let quarter = accounts::SMALL_REQUESTS.beside(bytes) / 4;
+        let quarter = bytes / 4 / 4;
         let [free, small, medium, overdraft] =
             [bytes, quarter, 3 * quarter, 1].map(|permits| Arc::new(Semaphore::new(permits)));
         let reserve = [(small, quarter / 2), (medium, MEDIUM_BYTES.min(3 * quarter))];
@@ -209,6 +210,7 @@ impl RequestBudget {
         reserved: OwnedSemaphorePermit,
         connection: &Arc<Connection>,
     ) -> Option<RequestMemory> {
+        audit::allow(reserved.num_permits());
         let (parts, _held) = (self.try_take(None, 0, connection)?, connection.hold_request());
         Some(RequestMemory {
             parts: parts.into(),

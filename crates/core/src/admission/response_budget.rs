@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::future::{OptionFuture, join};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{Connection, HeldReply, Loan, Shortage, accounts, permits::SMALL_BYTES};
+use super::{Connection, HeldReply, Loan, Shortage, audit, permits::SMALL_BYTES};
 use crate::observe::step;
 
 /// The unit in which the budget is counted, in bytes.
@@ -50,7 +50,7 @@ impl ResponseBudget {
 
     /// A budget with a reserve for small responses.
     pub(crate) fn with_reserve(bytes: usize) -> Self {
-        let (budget, reserved) = (Self::new(bytes), accounts::SMALL_REPLIES.beside(bytes) / UNIT);
+        let (budget, reserved) = (Self::new(bytes), bytes / 4 / UNIT);
         budget.reserve.add_permits(reserved);
         Self { small_units: reserved.min(SMALL_RESPONSE_BYTES / UNIT), ..budget }
     }
@@ -207,7 +207,9 @@ pub struct ResponsePermit {
 
 impl ResponsePermit {
     fn of(parts: [Option<OwnedSemaphorePermit>; 2]) -> Self {
-        Self { parts, ..Self::default() }
+        let permit = Self { parts, ..Self::default() };
+        audit::allow(permit.bytes());
+        permit
     }
 
     /// Whether a response of this many bytes needs one.

@@ -36,7 +36,7 @@ use super::{
     http::{CANCELLED_REQUESTS, Handler, Protocol},
     one_task::{InPlace, OneTask},
 };
-use crate::admission::{Connection, Footprint, InProgress};
+use crate::admission::{Connection, Footprint, InProgress, audit::audited};
 
 /// The time between two pings, which keep a connection open in proxies. A ping has no timeout,
 /// because it waits behind the data that a slow reader has not taken.
@@ -182,7 +182,7 @@ impl<H: Handler<RequestBody>> Future for Session<'_, H> {
                 let request = request
                     .map(|stream| this.bodies.add(Inbox::new(stream, this.windows.demand())));
                 let answer = this.handler.answer(request, &this.connection);
-                InPlace.execute(respond(answer, sender, progress).map(drop));
+                InPlace.execute(audited(respond(answer, sender, progress)).map(drop));
             }
             // h2 has no further request. Each of the next three steps may give it new work, so the
             // loop polls it again after any of them.

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::admission::{
     Connection, Connections, EventLoop, Footprint, PortGroup, ReceiveQueues, event_loop::on_pool,
-    socket,
+    pool::Permit, socket,
 };
 
 /// How long the TLS handshake may take. The client's first byte may take any time, because pools
@@ -53,6 +53,9 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 const KEEPALIVE_PAUSE: Duration = Duration::from_secs(20);
 /// The number of unanswered probes after which the kernel closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
+/// The longest time for which a new connection waits for its memory. That slows a crowd down while
+/// a large request has the pool.
+const MEMORY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause after a failed accept, which usually means that the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -95,6 +98,9 @@ pub async fn serve<P: Protocol>(
         };
         match accepted {
             Ok((stream, address)) => {
+                if let Some(footprint) = footprint {
+                    drop(timeout(MEMORY_PAUSE, Permit::take(footprint.idle_bytes)).await);
+                }
                 let connection = port.open(address);
                 let served = run(stream, connection, Arc::clone(&protocol), Arc::clone(&options));
                 match event_loop {

@@ -21,7 +21,9 @@ use tonic::body::Body;
 
 use crate::{
     admission::{
-        Admission, Connection, ITEM_BYTES, ResponsePermit, WorkQuota, event_loop, offload,
+        Admission, Connection, ITEM_BYTES, ResponsePermit, WorkQuota,
+        audit::{self, audited},
+        event_loop, offload,
     },
     error::{Error, Rejection, Result},
     observe::{Metrics, Parents},
@@ -126,7 +128,7 @@ impl Answering {
             async move {
                 while let Some(arrival) = arrivals.next().await {
                     let (this, stream) = (Arc::clone(&this), Arc::clone(&stream));
-                    event_loop::spawn(async move { this.reply(arrival, &stream).await });
+                    event_loop::spawn(audited(async move { this.reply(arrival, &stream).await }));
                 }
             }
         };
@@ -147,7 +149,9 @@ impl Answering {
     }
 
     /// Checks and runs one call, and queues its reply.
-    async fn reply(&self, InboundCall { id, mut call, permit }: InboundCall, stream: &ReplyStream) {
+    async fn reply(&self, arrival: InboundCall, stream: &ReplyStream) {
+        let InboundCall { id, mut call, permit, length } = arrival;
+        audit::allow(length);
         let installation = self.router.installation();
         if let Some(owner) = call.as_ref().ok().and_then(|call| self.mismatch(call, installation)) {
             stream.outbox.push(&misdirected_reply(id, &owner), [permit]);

@@ -16,6 +16,7 @@ use super::{
     route::{Facts, Kind, Route, choose},
 };
 use crate::{
+    admission::pool::Permit,
     commands::{client_command, help::other_subcommand, monitor, pubsub, table, transactions},
     execution::{
         exec,
@@ -324,6 +325,7 @@ impl Handler<'_> {
         plan: Result<Plan, Reply>,
         writes: bool,
     ) -> Result<(), End> {
+        self.wire.growth = Permit::default();
         let plan = match plan {
             Ok(plan) => plan,
             Err(error) => {

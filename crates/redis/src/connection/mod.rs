@@ -40,7 +40,7 @@ use self::{
     command_timer::CommandTimer,
     ends::End,
     pipeline::Pipeline,
-    wire::{ARRIVAL_TIMEOUT, IDLE_BYTES, Wire},
+    wire::{ARRIVAL_TIMEOUT, BACKLOG_BYTES, IDLE_BYTES, Wire},
 };
 use super::{
     commands::table,
@@ -54,7 +54,13 @@ use super::{
     session::{client::Client, queue::Queue},
 };
 use crate::{
-    admission::{Connection, ITEM_BYTES, ResponsePermit, is_large, offload_polls, socket},
+    admission::{
+        Connection, ITEM_BYTES, MEDIUM_BYTES, ResponsePermit,
+        audit::{self, audited},
+        is_large, offload_polls,
+        pool::Permit,
+        socket,
+    },
     net::Stream,
     observe::{Limit, StepSpans},
     service::DeletionWatch,
@@ -218,7 +224,7 @@ impl Handler<'_> {
             self.invalidate();
             if has_sent {
                 // Boxed, so that an idle connection does not keep its size.
-                let done = Box::pin(self.run_traced()).await;
+                let done = Box::pin(audited(self.run_traced())).await;
                 self.connection.defer_cut(false);
                 done?;
                 // Again, for the keys that the client itself has just written.
@@ -270,6 +276,7 @@ impl Handler<'_> {
             return Err(End::Dismissed);
         }
         let before = self.commands;
+        audit::allow(self.parser.estimate() + self.wire.input.len());
         self.pipeline.take_spare();
         // The timer has taken the lines of MONITOR for replies. Reset it.
         self.timer.settled(&self.client);
@@ -308,6 +315,7 @@ impl Handler<'_> {
                     }
                     self.commands += 1;
                     let (count, weight) = (arguments.len(), self.weight_of(&arguments));
+                    audit::allow(weight);
                     if is_large(weight) {
                         Box::pin(offload_polls(weight, self.run_large(arguments))).await?;
                     } else {
@@ -396,7 +404,7 @@ impl Handler<'_> {
         self.client.allow_time_for(bytes + large_bytes(&arguments), commands);
         self.is_large = true;
         let done = self.run(arguments).await;
-        self.is_large = false;
+        (self.is_large, self.wire.growth) = (false, Permit::default());
         done?;
         let done = self.settle().await;
         self.client.allow_time_for(0, 0);
@@ -442,25 +450,36 @@ impl Handler<'_> {
             true => self.may_hold_in_transaction(bytes),
             false => self.wire.may_hold(bytes, estimate),
         };
-        if may_hold {
+        let is_large = held > MEDIUM_BYTES;
+        if may_hold && !is_large {
             return Ok(());
         }
         // Copy the partial request and the input, which may keep an earlier request's buffer alive.
-        self.parser.detach();
-        self.wire.input = self.wire.input[..].into();
-        let ended = self.ended();
+        if held - self.parser.expects().min(held) < BACKLOG_BYTES && !may_hold {
+            self.parser.detach();
+            self.wire.input = self.wire.input[..].into();
+        }
+        let (ended, expected) = (self.ended(), self.parser.expects());
         let hold = Box::pin(async {
-            match is_queued {
-                true => self.wait_to_queue(bytes).await,
-                false => Ok(self.wire.hold(estimate).await?),
-            }
+            let held = match (may_hold, is_queued) {
+                (true, _) => Ok(()),
+                (false, true) => {
+                    self.wait_to_queue(bytes).await?.map(|()| self.wire.expect_rest(bytes))
+                }
+                (false, false) => self.wire.hold(estimate).await?,
+            };
+            Ok::<_, End>(if held.is_ok() && is_large {
+                self.wire.grow(expected).await?
+            } else {
+                held
+            })
         });
         let held = tokio::select! {
+            biased;
             held = hold => held?,
             end = ended => return Err(end),
         };
         match held {
-            Ok(()) if is_queued => self.wire.expect_rest(bytes),
             Ok(()) => {}
             Err(error) if self.parser.is_in_request() => self.parser.skip(error.into()),
             // The rest of an inline command cannot be told from the next one.

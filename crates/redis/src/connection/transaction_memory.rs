@@ -91,7 +91,9 @@ impl Handler<'_> {
         }
         // A command that may block for ever must not keep the turn. Its keys count for its client.
         let may_block = command.is_some_and(|one| matches!(one.run, Run::Waiting(_)));
-        turn.map(|turn| turn.filter(|_| !may_block))
+        let (turn, permit) = turn?;
+        self.wire.growth = permit;
+        Ok(turn.filter(|_| !may_block))
     }
 
     /// Whether the client still holds the memory beyond its limit (the overdraft) of a transaction

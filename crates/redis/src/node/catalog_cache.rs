@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::catalog::StoredLibraries;
 
 /// The most memory of all entries. A single entry always fits.
-const MAX_BYTES: usize = crate::admission::accounts::LIBRARIES.fixed();
+const MAX_BYTES: usize = 8 * 1024 * 1024;
 /// What an entry takes besides its libraries.
 const ENTRY_BYTES: usize = 256;
 

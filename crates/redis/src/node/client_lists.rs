@@ -10,7 +10,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::error::NodeRef;
+use crate::{admission::audit, error::NodeRef};
 
 const MAX_LISTS: usize = 4;
 /// For how long lists leave out a member after a timeout. Otherwise each would spend its turn on
@@ -29,7 +29,9 @@ impl ClientLists {
     }
 
     pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.turns.acquire().await.ok()
+        let turn = self.turns.acquire().await.ok();
+        audit::allow(usize::MAX / 2);
+        turn
     }
 
     pub(crate) fn note_silence(&self, member: &NodeRef) {

@@ -20,7 +20,7 @@ use crate::protocol::{
 
 /// The most scripts that a node remembers, and their most bytes. Clients send forgotten ones again.
 pub(crate) const MAX_SCRIPTS: usize = 500;
-const MAX_BYTES: usize = crate::admission::accounts::SCRIPTS.fixed();
+const MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// A script with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]

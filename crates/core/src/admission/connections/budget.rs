@@ -25,6 +25,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{Connection, PortGroup};
+use crate::admission::audit;
 
 /// The memory that clients may borrow, and their loans.
 #[derive(Debug, Default)]
@@ -105,6 +106,7 @@ impl Connection {
         } else if bytes <= has {
             loan.iter_mut().for_each(|loan| loan.repay(has - bytes));
         } else if !self.is_link() && self.port.group.budget.lend(self.address.ip(), bytes - has) {
+            audit::allow(bytes - has);
             self.borrowed.fetch_add(bytes - has, Relaxed);
             loan.get_or_insert_with(|| Loan { connection: Arc::clone(self), bytes }).bytes = bytes;
         } else {

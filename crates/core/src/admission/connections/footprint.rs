@@ -6,7 +6,8 @@
 //!
 //! Connections may always take a sixth of the memory limit. Beyond that, a port admits one only if
 //! memory would not be short even if every connection took its footprint once more. The margin is
-//! for connections that are still silent, and so have allocated nothing yet.
+//! for connections that are still silent, and so have allocated nothing yet. While apply
+//! starves, they keep only a sixteenth.
 
 use std::{
     io,
@@ -23,7 +24,7 @@ use tokio_rustls::TlsStream;
 
 use super::{Connection, Connections, stalls::PROGRESS_BYTES};
 use crate::{
-    admission::{accounts, socket},
+    admission::{pool, socket},
     memory::{self, SocketCharge},
 };
 
@@ -77,7 +78,7 @@ impl Footprint {
 
 impl Connections {
     /// Whether this port would be crowded with `more` further connections. All of these must hold:
-    /// - The connections of all ports exceed their account.
+    /// - The connections of all ports exceed their part of the memory limit.
     /// - This port's connections take at least the average memory of a port.
     /// - Memory would be short if all connections took their footprint once more. That margin is
     ///   for connections that are still silent, and so have allocated nothing.
@@ -88,9 +89,10 @@ impl Connections {
         let ports = self.group.ports();
         let present: u64 = ports.iter().map(|port| port.bytes_of(port.staying())).sum();
         let all = present + self.bytes_of(more);
-        all > accounts::CONNECTIONS.of(marks.limit)
+        let starved = pool::starved_bytes();
+        all > marks.limit / if starved > 0 { 16 } else { 6 }
             && self.bytes_of(self.staying() + more) * ports.len() as u64 >= all
-            && memory::usage().used() + all > marks.used
+            && memory::usage().used() + starved + all > marks.used
     }
 
     /// The memory of `count` idle connections of this port. If the port has TLS, each counts with

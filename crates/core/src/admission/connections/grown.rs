@@ -7,10 +7,7 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use super::{Connection, Connections};
-use crate::{
-    admission::accounts,
-    memory::{self, Level},
-};
+use crate::memory::{self, Level};
 
 /// The bytes that large or many requests add to a connection's buffers.
 const GROWN_BYTES: u64 = 48 * 1024;
@@ -21,9 +18,7 @@ const WHY: &str = "it is idle, and the node needs the memory of its buffers";
 
 /// How many grown connections may stay while memory is short.
 fn most_kept() -> usize {
-    let most =
-        memory::watermarks().map(|marks| accounts::GROWN_BUFFERS.of(marks.limit) / GROWN_BYTES);
-    most.map_or(usize::MAX, |most| most as usize)
+    memory::watermarks().map_or(usize::MAX, |marks| (marks.limit / 32 / GROWN_BYTES) as usize)
 }
 
 impl Connections {

@@ -3,7 +3,7 @@
 //! | from | the node |
 //! |---|---|
 //! | [`Level::Tight`] | has stopped lending, and frees idle caches |
-//! | [`Level::Short`] | reads less, ends idle connections beyond their account, and recalls loans |
+//! | [`Level::Short`] | reads less, ends idle connections beyond their part, and recalls loans |
 //! | [`Level::Exhausted`] | also ends busy connections beyond it, and closes more clients |
 //! | [`Level::Critical`] | closes any borrower |
 //!
@@ -25,7 +25,10 @@ use std::{
 use tokio::{sync::watch, time::sleep};
 
 use super::{Connection, GroupState, LOOK_INTERVAL, PortGroup, Shortage};
-use crate::memory::{self, Level, Pressure};
+use crate::{
+    admission::pool,
+    memory::{self, Level, Pressure},
+};
 
 /// The bytes to free in addition to the excess, because other clients allocate meanwhile.
 const MARGIN_BYTES: u64 = 8 << 20;
@@ -39,7 +42,8 @@ const QUICK_PAUSE: Duration = Duration::from_millis(20);
 impl PortGroup {
     /// Keeps the budget and the connections within the free memory, if the node has a limit.
     pub async fn follow_memory(self) -> Infallible {
-        while let Some(pressure) = memory::pressure() {
+        while let Some(mut pressure) = memory::pressure(pool::starved_bytes()) {
+            pressure.lendable = pressure.lendable.saturating_sub(pool::promised() / 2);
             self.0.relieve(pressure);
             let is_overdrawn = self.0.budget.lent_bytes() > pressure.lendable + pressure.tolerated;
             sleep(if is_overdrawn || pressure.level > Level::Ample {

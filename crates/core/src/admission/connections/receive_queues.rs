@@ -13,7 +13,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Connection, Footprint, footprint::AMPLE_LIMIT};
-use crate::{admission::accounts, memory};
+use crate::memory;
 
 /// A queue has at most the memory limit divided by this, unless that is below `DEFAULT_BYTES`.
 const LIMIT_DIVISOR: u64 = 2048;
@@ -55,9 +55,8 @@ impl ReceiveQueues {
     /// The queue size of the next connection; `None` leaves it to the kernel.
     fn next_bytes(&self, open: usize) -> Option<u64> {
         let limit = self.memory_limit?;
-        // The n-th connection gets an n-th of the account, rounded down to a power of two.
-        let share =
-            1 << (accounts::RECEIVE_QUEUES.of(limit) / (open as u64 + 1)).max(LEAST_BYTES).ilog2();
+        // The n-th connection gets an n-th of limit / 16, rounded down to a power of two.
+        let share = 1 << (limit / 16 / (open as u64 + 1)).max(LEAST_BYTES).ilog2();
         // Once the listener has a size, the kernel never sizes the queues again. So a large node
         // sets none until the share falls below the default.
         let is_ample = limit > AMPLE_LIMIT && share >= DEFAULT_BYTES && self.bytes.is_none();

@@ -39,7 +39,7 @@ impl ThreadTime {
 
 /// The bytes that this thread has allocated, minus those that it has freed. Only differences have a
 /// meaning. The value stays 0 in a program whose allocator is not jemalloc.
-pub(super) fn allocated() -> i64 {
+pub(in crate::admission) fn allocated() -> i64 {
     thread_local! {
         static COUNTERS: Option<(ThreadLocal<u64>, ThreadLocal<u64>)> =
             allocatedp::read().ok().zip(deallocatedp::read().ok());

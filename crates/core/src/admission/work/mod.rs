@@ -28,7 +28,7 @@
 //! # Invariants
 //! - Short work waits for nothing. A request that waits for memory holds none, and no thread.
 //! - A request has a permit for all that it keeps while it waits, beyond [`FEW_BYTES`].
-//! - At most one request uses more memory than its permit, and only while the node has some left.
+//! - At most one request uses more memory than its permit, and only with permits of the pool.
 //!   Otherwise a transaction waits and begins again. None uses more than `request_bytes`.
 //! - Long work ends at its deadline, and soon after its client has gone.
 
@@ -47,6 +47,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
+pub(super) use self::meter::allocated;
 pub use self::restart::run_with_restarts;
 pub use self::{
     meter::ThreadTime,
@@ -59,13 +60,15 @@ use self::{
     slices::{SLICE, Slice},
 };
 use super::{
-    Connection, ResponsePermit, event_loop::blocking, response_budget::SMALL_RESPONSE_BYTES,
-    wait_for_memory,
+    Connection, ResponsePermit, audit,
+    event_loop::blocking,
+    pool::{Permit, Rank, free},
+    response_budget::SMALL_RESPONSE_BYTES,
 };
 use crate::{
     context::Ctx,
     error::{Error, Result},
-    memory::{self, Hold},
+    memory::Hold,
     threshold,
 };
 
@@ -151,6 +154,8 @@ struct Long {
     /// Whether it is a transaction, which keeps no results between its attempts, and so can wait
     /// for free memory.
     is_txn: bool,
+    /// For what the present run is about to allocate beyond the largest permit.
+    growth: Permit,
     /// The bytes for which an attempt has found no free memory.
     lacked: Option<usize>,
 }
@@ -231,7 +236,7 @@ impl WorkQuota {
     pub(crate) fn enter<T>(&mut self, run: impl FnOnce() -> T) -> T {
         self.in_slice(|work| {
             (work.origin, work.begun, work.short_deadline) = (Some(meter::allocated()), None, None);
-            let done = quota::lend(work, run);
+            let done = audit::measured(|| quota::lend(work, run));
             (work.retained, work.origin) = (work.net_bytes(), None);
             done
         })
@@ -249,6 +254,7 @@ impl WorkQuota {
             drop(self.next_slice());
             let done = run(self);
             if let (Some(pool), Some(long)) = (&self.pool, &mut self.long) {
+                long.growth = Permit::default();
                 long.end_slice().into_iter().for_each(|slice| pool.slices.end(slice));
                 if let (Some(class), None) = (self.class, &self.failed) {
                     let bytes = self.permit.as_ref().map_or(0, ResponsePermit::bytes);
@@ -387,12 +393,12 @@ impl WorkQuota {
             return Err(error.clone());
         }
         let bytes = self.bytes().saturating_add(more);
-        match self.long {
-            None if !SHORT_BYTES.reached_if(bytes > SHORT_BYTES.get()) => Ok(()),
+        match self.is_long() {
+            false if !SHORT_BYTES.reached_if(bytes > SHORT_BYTES.get()) => Ok(()),
             _ if bytes > self.request_bytes() => Err(self.fail(too_large(self.request_bytes()))),
-            None => Err(self.restart(bytes)),
-            Some(_) if !self.finds_memory(bytes, more) => Err(self.lack_memory(bytes)),
-            Some(_) => self.cover(bytes),
+            false => Err(self.restart(bytes)),
+            true if !self.finds_memory(bytes, more) => Err(self.lack_memory(bytes)),
+            true => self.cover(bytes),
         }
     }
 
@@ -417,10 +423,14 @@ impl WorkQuota {
     }
 
     /// Whether the request may grow by `more` to a total of `bytes`. Beyond the largest permit, the
-    /// node must have `more` free.
-    fn finds_memory(&self, bytes: usize, more: usize) -> bool {
-        self.pool.as_ref().is_none_or(|pool| bytes <= pool.largest_permit)
-            || memory::has_unpromised_room_for(margin(bytes - more).saturating_add(more as u64))
+    /// pool must have `more` free. Long work keeps a permit for them until its next checkpoint.
+    fn finds_memory(&mut self, bytes: usize, more: usize) -> bool {
+        if self.pool.as_ref().is_none_or(|pool| bytes <= pool.largest_permit) {
+            return true;
+        }
+        let mut short = Permit::default();
+        let growth = self.long.as_mut().map_or(&mut short, |long| &mut long.growth);
+        growth.renew(more, Rank::Work) && margin(bytes - more) <= free(Rank::Work)
     }
 
     /// Gets a permit for all that the request has allocated, because it keeps that after this run.
@@ -510,15 +520,16 @@ impl WorkQuota {
         let last_start = || estimate().map_or(end, |estimate| end - estimate.needed_time());
         let wanted = estimate().map_or(wanted, |estimate| estimate.bytes.max(wanted));
         let before = permit.map_or(0, |permit| permit.bytes());
+        long.growth = Permit::default();
         // A request that waits for memory holds no thread.
         if wanted > FEW_BYTES {
             long.thread = None;
         }
         if let Some(bytes) = long.lacked {
             // Time that a script has earned is only for running.
-            let freed = wait_for_memory(bytes as u64 + margin(bytes));
+            let freed = Permit::take(bytes + margin(bytes) as usize);
             let freed = Box::pin(timeout_at(end.min(Instant::now() + ctx.timeout), freed));
-            freed.await.map_err(|_| Error::no_memory(bytes))?;
+            drop(freed.await.map_err(|_| Error::no_memory(bytes))?);
         }
         if long.thread.is_none() && !pool.admit(estimate, end).await {
             return Err(self.miss(Duration::ZERO));
@@ -581,8 +592,8 @@ impl WorkQuota {
         let mut offer = has.saturating_sub(self.bytes()) as u64;
         if has >= pool.largest_permit {
             let allowed = pool.request_bytes.saturating_sub(self.bytes()) as u64;
-            let free = memory::unpromised_room().saturating_sub(margin(self.bytes()));
-            offer = allowed.min(offer.max(free));
+            let left = free(Rank::Work).saturating_sub(margin(self.bytes()));
+            offer = allowed.min(offer.max(left));
         }
         offer.max(FEW_BYTES as u64)
     }
@@ -604,12 +615,15 @@ impl WorkQuota {
             return Err(self.restart(all));
         }
         self.expect(more)?;
+        // The link takes a permit of its own when the reply arrives.
+        self.long.iter_mut().for_each(|long| long.growth = Permit::default());
         self.cover(all)
     }
 
     /// Counts a reply that has arrived, and gives back what was offered beyond it.
     pub fn received(&mut self, bytes: usize) {
         self.retained += bytes as i64;
+        audit::allow(bytes);
         if let Some(pool) = self.pool.as_ref().filter(|_| !self.is_long()) {
             let bytes = self.bytes().min(pool.largest_permit);
             match bytes > FEW_BYTES {
@@ -638,8 +652,8 @@ impl Long {
     fn new(timeout: Duration, client: Option<Presence>) -> Self {
         let begun = Instant::now();
         let deadline = begun + timeout;
-        let (thread, slice, attained, earned, is_txn, lacked) = Default::default();
-        Self { thread, slice, attained, begun, deadline, earned, client, is_txn, lacked }
+        let (thread, slice, attained, earned, is_txn, growth, lacked) = Default::default();
+        Self { thread, slice, attained, begun, deadline, earned, client, is_txn, growth, lacked }
     }
 
     fn end_slice(&mut self) -> Option<Slice> {

@@ -10,8 +10,9 @@ use tokio::time::sleep;
 
 use super::Node;
 use crate::{
+    admission::pool::{Permit, Rank},
     error::{Error, NodeRef, Result},
-    memory::{self, Hold},
+    memory::Hold,
     raft::divergence::{
         comparison::DifferingMember,
         digest::{HeldState, StateDigest},
@@ -51,15 +52,16 @@ impl Node {
         let (hold, frozen) = self.freeze_at(time).await?;
         let index = frozen.last_applied().map_or(0, |last| last.index);
         // A section has a copy of its largest value.
-        let section_bytes = self.state().read().value_limit().bytes() as u64;
+        let section_bytes = self.state().read().value_limit().bytes();
         // Dropped with this future, which tells the blocking task to stop.
         let caller = Arc::new(());
         let waiting = Arc::downgrade(&caller);
         let work = tokio::task::spawn_blocking(move || {
             let (_running, _hold, mut throttle) = (running, hold, Throttle::begin());
+            let mut permit = Permit::default();
             frozen.digest(&mut || {
                 throttle.rest(|| false);
-                waiting.strong_count() > 0 && memory::has_unpromised_room_for(section_bytes)
+                waiting.strong_count() > 0 && permit.renew(section_bytes, Rank::Work)
             })
         });
         let value = work.await.map_err(|_| Error::Shutdown)?.ok_or_else(|| {

@@ -9,7 +9,7 @@
 //! | a large command | before it is encoded | one at a time |
 //! | a message with other writes | beyond the member's part of `UNASKED_BYTES` | `queued_bytes` |
 //!
-//! The leader grants more while it measures enough free memory. The two kinds have a queue each.
+//! The leader grants more while its pool has enough memory. The two kinds have a queue each.
 //! One member that is slow or frozen must not stop the others, so a late grant admits a second one.
 //!
 //! # Invariants
@@ -32,11 +32,13 @@ use tokio::{
 };
 
 use crate::{
+    admission::pool::{self, Permit, Rank},
     context::WriteDeadline,
     error::{Error, Result},
     memory,
     observe::step,
-    raft::{Grant, Node, Wanted},
+    raft::{Grant, Node, Wanted, storage::oversized::own_limit},
+    state::MAX_BATCH_BYTES,
     threshold,
 };
 
@@ -57,7 +59,12 @@ pub(super) struct Grants {
     commands: Queue,
     messages: Queue,
     unasked: Arc<AtomicUsize>,
+    /// The granted commands of other members that have not arrived, each with its memory.
+    arriving: parking_lot::Mutex<Vec<(usize, Weak<Arrival>)>>,
 }
+
+/// The permit in which a command arrives.
+type Arrival = parking_lot::Mutex<Permit>;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -83,6 +90,17 @@ impl Drop for Counted {
 }
 
 impl Grants {
+    /// Ends the permit for the arrival of a command with this memory, if it has one.
+    pub(super) fn arrived(&self, memory: usize) {
+        if memory > MAX_BATCH_BYTES {
+            let mut all = self.arriving.lock();
+            let own = all.extract_if(.., |(granted, _)| *granted == memory);
+            if let Some(arrival) = own.filter_map(|(_, arrival)| arrival.upgrade()).next() {
+                *arrival.lock() = Permit::default();
+            }
+        }
+    }
+
     /// Waits for a grant. `has_room` tells whether so many bytes are free.
     async fn take(&self, wanted: Wanted, assured: usize, has_room: fn(u64) -> bool) -> Grant {
         let (queue, bytes, assured) = match wanted {
@@ -149,13 +167,26 @@ impl Node {
         }
     }
 
+    /// As [`Self::grant_as_leader`] for another member, whose command must first arrive.
+    pub(super) async fn grant_to_member(&self, wanted: Wanted) -> Result<Grant> {
+        let grant = self.grant_as_leader(wanted).await?;
+        let Wanted::Command(memory) = wanted else { return Ok(grant) };
+        // Its encoding is at most half of its memory.
+        let permit = Permit::take((memory / 2).min(own_limit().write_bytes())).await;
+        let (arrival, mut all) = (Arc::new(Arrival::new(permit)), self.grants.arriving.lock());
+        all.retain(|(_, arrival)| arrival.strong_count() > 0);
+        all.push((memory, Arc::downgrade(&arrival)));
+        Ok(Box::new((grant, arrival)))
+    }
+
     /// Waits until this node has the memory for a write.
     ///
     /// # Errors
     /// `NotLeader` if it does not lead by then.
-    pub(super) async fn grant_as_leader(&self, wanted: Wanted) -> Result<Grant> {
+    async fn grant_as_leader(&self, wanted: Wanted) -> Result<Grant> {
         let assured = self.options.queued_bytes;
-        let granted = self.grants.take(wanted, assured, memory::has_room_to_write).await;
+        let granted =
+            self.grants.take(wanted, assured, |bytes| bytes <= pool::free(Rank::Write)).await;
         if self.is_leader() { Ok(granted) } else { Err(Error::NotLeader { leader: None }) }
     }
 }

@@ -8,9 +8,9 @@
 //! before the last entry, nothing is applied, and the client's node sends the command again.
 //!
 //! A follower cannot refuse to apply a write. So each piece says about how much memory the command
-//! will take, and every node keeps that much from the long requests of its own clients. A command
-//! with tens of thousands of operations is cut for this reason, even if it would fit into one
-//! entry. If a node's clients have that memory already, their waiting commands are refused.
+//! will take, and every node claims that much of its pool. A command with tens of thousands of
+//! operations is cut for this reason, even if it would fit into one entry.
+//! If a node's clients have that memory already, their waiting commands are refused.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    admission::wait_for_memory,
+    admission::pool::{self, Permit},
     context::WriteDeadline,
     error::{Error, Result},
     memory,
@@ -62,10 +62,10 @@ const HELD_PAUSE: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// `ResourceExhausted` if the memory does not come.
-pub async fn wait_for_memory_in_turn(bytes: usize, cost: &Cost, deadline: Instant) -> Result<()> {
+pub async fn permit_in_turn(bytes: usize, cost: &Cost, deadline: Instant) -> Result<Permit> {
     let has_many = cost.has_many_operations();
     let end = if has_many { deadline.min(Instant::now() + MEMORY_TIMEOUT) } else { deadline };
-    timeout_at(end, wait_for_memory(bytes as u64)).await.map_err(|_| Error::no_memory(bytes))
+    timeout_at(end, Permit::take_in_turn(bytes)).await.map_err(|_| Error::no_memory(bytes))
 }
 
 /// Awaits the turn or the memory of a command with this cost. Very many operations hold much memory
@@ -77,9 +77,21 @@ pub async fn giving_way<T>(cost: &Cost, wait: impl Future<Output = Result<T>>) -
     tokio::select! {
         biased;
         ended = wait => ended,
-        () = memory::uncovered_promise(), if cost.has_many_operations() => {
+        () = pool::needed_by_apply(), if cost.has_many_operations() => {
             Err(Error::no_memory(cost.memory))
         }
+    }
+}
+
+/// Awaits the turn of a large command, unless the one before it starves for memory.
+///
+/// # Errors
+/// `ResourceExhausted` if the command has given way, and those of `turn`.
+pub async fn in_line<T>(cost: &Cost, turn: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        turn = turn => turn,
+        () = pool::needed_in_turn() => Err(Error::no_memory(cost.memory)),
     }
 }
 
@@ -111,7 +123,7 @@ impl Node {
             return Ok(None);
         }
         let turn = timeout_at(deadline, self.turn_of_pieces.lock()).await.map_err(still_waiting)?;
-        memory::return_free_pages();
+        pool::return_free_pages();
         Ok(Some(turn))
     }
 
@@ -132,14 +144,16 @@ impl Node {
             self.turn_of_pieces.lock().await
         };
         let turn = async { timeout_at(deadline, turn).await.map_err(still_waiting) };
-        let _turn = giving_way(cost, turn).await?;
+        let _turn = giving_way(cost, in_line(cost, turn)).await?;
         let is_cut = self.needs_pieces(&command, cost);
         // The command itself is freed after its last piece, unless its caller keeps it.
         let freed = if is_cut && command.is_unique() { command.len() } else { 0 };
-        wait_for_memory_in_turn(cost.memory.saturating_sub(freed), cost, deadline).await?;
+        let permit = permit_in_turn(cost.memory.saturating_sub(freed), cost, deadline).await?;
+        // An entry that is not cut is among those that Raft takes without asking.
+        drop(permit);
         if is_cut && self.is_leader() {
             // Otherwise this node's clients could take the memory before the first piece applies.
-            memory::promise(cost.memory as u64);
+            pool::claim(cost.memory as u64);
         }
         let plan = self.plan_eviction(&command, cost).await;
         // The last step: the command itself, or the `Assemble` that applies its pieces.

@@ -60,7 +60,10 @@ use super::{
     turns::{self, TurnRequests, Turns},
 };
 use crate::{
-    admission::event_loop::gather_writes,
+    admission::{
+        event_loop::gather_writes,
+        pool::{self, Rank},
+    },
     context::WriteDeadline,
     error::{Error, Result},
     memory,
@@ -229,7 +232,7 @@ impl Proposer {
             ))
         };
         // The commands are in memory already. Their log entries will take as much again.
-        let fits = || bytes <= self.guaranteed_bytes || memory::has_room_to_write(bytes as u64);
+        let fits = || bytes <= self.guaranteed_bytes || bytes as u64 <= pool::free(Rank::Write);
         let queue = match priority {
             Priority::Leader => &self.own_queue,
             Priority::Batch | Priority::Client if fits() => &self.queue,

@@ -5,7 +5,6 @@
 
 use std::{io, sync::mpsc, thread};
 
-use tikv_jemalloc_ctl::{Access, AsName};
 use tokio::time::Instant;
 
 use crate::{
@@ -31,7 +30,7 @@ impl Gaps {
         self.lasting = usage.gaps.min(self.lasting);
         is_due(marks, usage, self.lasting).then(|| {
             self.begun = Some((Instant::now(), usage.gaps));
-            Defragmentation::new(allocator_page_bytes().unwrap_or_else(rustix::param::page_size))
+            Defragmentation::new(memory::allocator_page_bytes() as usize)
         })
     }
 
@@ -53,7 +52,7 @@ impl Gaps {
             freeing.spawn_scoped(scope, || slices.into_iter().for_each(drop))?;
             while let Some(old) = machine.defragment(&mut pass) {
                 drop(to_free.send(old));
-                memory::return_free_pages();
+                memory::return_free_pages(0);
             }
             io::Result::Ok(())
         })?;
@@ -68,19 +67,9 @@ fn is_due(marks: Watermarks, usage: Usage, lasting_gaps: u64) -> bool {
     usage.resident + step > marks.resident && usage.gaps > step + lasting_gaps.max(step)
 }
 
-/// The allocator's page size, which is fixed at build time: 64 KiB on arm64, whatever the kernel's.
-fn allocator_page_bytes() -> Option<usize> {
-    b"arenas.page\0".name().read().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_allocator_reports_its_page_size() {
-        assert!(allocator_page_bytes() >= Some(rustix::param::page_size()));
-    }
 
     #[test]
     fn a_pass_is_due_near_the_limit_and_only_for_new_gaps() {

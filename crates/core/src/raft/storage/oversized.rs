@@ -3,7 +3,7 @@
 //!
 //! A *step* is the apply of one entry, or the decoding of one section of a snapshot. It is
 //! *oversized* if it allocates more than the largest message that this node's limit admits. The
-//! node's reserve holds one copy of the largest value, but not several. So an oversized step waits
+//! node's pool holds one copy of the largest value, but not several. So an oversized step waits
 //! until its memory is free, or else fails before it allocates. Other steps never wait here.
 
 use std::{io, time::Duration};
@@ -11,6 +11,7 @@ use std::{io, time::Duration};
 use tokio::time::Instant;
 
 use crate::{
+    admission::pool,
     memory,
     state::{LARGEST_VALUE_BYTES, ValueLimit},
 };
@@ -24,7 +25,7 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 const COPIES_BESIDE_SNAPSHOT: u64 = 3;
 
 /// The limit for values that this node's memory allows.
-pub(super) fn own_limit() -> ValueLimit {
+pub(in crate::raft) fn own_limit() -> ValueLimit {
     ValueLimit::of_memory(memory::watermarks().map_or(0, |marks| marks.limit))
 }
 
@@ -61,7 +62,7 @@ pub(in crate::raft) fn wait_for_room(
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, message));
         }
         // Reserves the memory, so that clients do not take it meanwhile.
-        memory::promise(bytes);
+        pool::claim(bytes);
         std::thread::sleep(memory::POLL);
     }
     Ok(())

@@ -40,7 +40,10 @@ use super::{
     summary::{Summary, assert_may_lock},
 };
 use crate::{
-    admission::event_loop::{blocking_guests, lock},
+    admission::{
+        event_loop::{blocking_guests, lock},
+        pool,
+    },
     memory::{self, Hold},
     planted::{self, Bug},
     raft::{
@@ -440,15 +443,15 @@ impl StateMachine {
     }
 
     /// Decodes an entry, and returns it with its [oversized bytes](Change::oversized_bytes) and its
-    /// [steps](Change::steps).
-    fn prepare(&self, entry: Entry) -> io::Result<(Change, u64, usize)> {
+    /// [needs](Change::needs).
+    fn prepare(&self, entry: Entry) -> io::Result<(Change, u64, Needs)> {
         if let openraft::EntryPayload::Normal(proposal) = &entry.payload {
             self.shared.applied_bytes.fetch_add(proposal.0.len() as u64, Relaxed);
         }
         let change = Change::decode(entry)?;
         let machine = self.shared.read();
-        let (bytes, steps) = (change.oversized_bytes(&machine), change.steps(&machine));
-        Ok((change, bytes, steps))
+        let (bytes, needs) = (change.oversized_bytes(&machine), change.needs(&machine));
+        Ok((change, bytes, needs))
     }
 
     /// Applies one entry under the lock, and then notifies everything that waits for it. `leads` is
@@ -464,7 +467,7 @@ impl StateMachine {
         let to_keep = memory_to_keep(commands);
         let dependent = if leads { RetryableTxn::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
-        memory::return_free_pages();
+        pool::return_free_pages();
         let (outcomes, clock, released, garbage, messages) = self.shared.change(|machine| {
             let before = cfg!(debug_assertions).then(|| Progress::of(machine));
             let begun = Instant::now();
@@ -488,7 +491,7 @@ impl StateMachine {
         if let Some(late) = late {
             late.assert_refused(&outcomes);
         }
-        to_keep.into_iter().for_each(memory::promise);
+        to_keep.into_iter().for_each(pool::claim);
         self.shared.free(garbage);
         self.shared.release(released);
         // Before `publish`: a message of the relay that waits for this entry must find these.
@@ -575,6 +578,17 @@ impl LateWrites {
     }
 }
 
+/// What an entry takes in apply.
+struct Needs {
+    /// Its time, as a number of plain operations.
+    steps: usize,
+    /// The bytes that it allocates.
+    memory: u64,
+}
+
+/// An entry that allocates no more needs no permit.
+const UNASKED_BYTES: u64 = 6 * 1024 * 1024;
+
 /// A decoded entry.
 pub(crate) struct Change {
     at: LogPosition,
@@ -645,17 +659,27 @@ impl Change {
         self.is_stamped().then(|| all.fold(0, usize::saturating_add))
     }
 
-    /// About how long the entry takes in apply, as a number of plain operations.
-    fn steps(&self, machine: &Machine) -> usize {
+    /// Estimates the entry just before it is applied.
+    fn needs(&self, machine: &Machine) -> Needs {
         /// Filling so many bytes of memory takes as long as an operation.
         const STEP_BYTES: usize = 4096;
-        let steps = |(command, cost): (&Command, state::Cost)| match &command.operation {
-            // Earlier entries have its operations.
-            Operation::Txn(txn) if txn.staged.is_some() => usize::MAX,
-            _ => cost.steps + cost.memory / STEP_BYTES,
-        };
+        let (mut needs, limit) = (Needs { steps: 1, memory: 0 }, machine.value_limit());
         let costs = state::Cost::of_entry(self.commands(), machine);
-        self.commands().iter().zip(costs).map(steps).fold(1, usize::saturating_add)
+        for (command, cost) in self.commands().iter().zip(costs) {
+            needs.steps = needs.steps.saturating_add(match &command.operation {
+                // Earlier entries have its operations.
+                Operation::Txn(txn) if txn.staged.is_some() => usize::MAX,
+                _ => cost.steps + cost.memory / STEP_BYTES,
+            });
+            needs.memory += match command.operation {
+                Operation::Piece { at: 0, length, .. } => length,
+                Operation::Assemble { .. } => pool::end_claim() + machine.bytes_to_join(),
+                // The meter postpones the commands behind a full entry.
+                _ if needs.memory > limit.allowance() => 0,
+                _ => cost.created_bytes(limit),
+            };
+        }
+        needs
     }
 
     /// The memory for applying the entry's commands that were admitted under a higher value limit
@@ -726,7 +750,7 @@ pub(super) fn apply_log_with(
         for record in records {
             let entry = convert::entry(record).map_err(failed)?;
             let change = Change::decode(entry)?;
-            memory::return_free_pages();
+            pool::return_free_pages();
             check(&mut machine, &change)?;
             change.apply(&mut machine);
             machine.take_garbage();
@@ -753,7 +777,7 @@ fn unload_and_decode(shared: &SharedState, file: &SnapshotFile) -> io::Result<Ma
     shared.release(released);
     garbage.free(&mut || {});
     decode_snapshot(file, SnapshotDecoder::new(), |decoder| {
-        memory::return_free_pages();
+        pool::return_free_pages();
         // A snapshot or a backup of the old state may still be in progress.
         while memory::must_wait() {
             std::thread::sleep(memory::POLL);
@@ -862,12 +886,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             pauses::take(|| self.shared.machine.write()).await;
             payloads.fill(&mut entry, entries.size_hint().0)?;
             let log_id = entry.log_id;
-            let (change, bytes, steps) = catch_panic(|| self.prepare(entry))??;
+            let (change, bytes, Needs { steps, memory }) = catch_panic(|| self.prepare(entry))??;
             if oversized::is_oversized(bytes) {
                 let shared = Arc::clone(&self.shared);
                 let wait = move || oversized::wait_for_room(bytes, || shared.is_writing_snapshot());
                 off_the_runtime(wait).await?;
             }
+            let _permit = match memory > UNASKED_BYTES {
+                true => Some(Box::pin(pool::for_apply(memory)).await),
+                false => None,
+            };
             let apply = || catch_panic(|| self.apply_one(log_id, change, responder.is_some()));
             let is_long = LONG_STEPS.reached_if(steps > LONG_STEPS.get());
             let outcomes = if is_long { blocking_guests(apply) } else { apply() }?;
@@ -1007,7 +1035,6 @@ fn memory_to_keep(commands: &[Command]) -> Option<u64> {
     commands.iter().rev().find_map(|command| match command.operation {
         // The earlier pieces are in memory already.
         Operation::Piece { memory, at, .. } => Some(memory.saturating_sub(at)),
-        Operation::Assemble { .. } => Some(0),
         _ => None,
     })
 }

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use tokio::sync::{Mutex, mpsc, watch};
 
-use crate::{admission::accounts::RECENT_MESSAGES, state::Published};
+use crate::state::Published;
 
 /// The most bytes that wait, besides those of one entry.
-const MAX_BYTES: u64 = RECENT_MESSAGES.fixed() as u64;
+const MAX_BYTES: u64 = 4 * 1024 * 1024;
 /// From this size on, a message is not copied: it is most of the log entry that it retains.
 const LARGE_BYTES: usize = 1024 * 1024;
 

@@ -19,7 +19,6 @@ use tokio::{
 };
 
 use crate::{
-    admission::accounts::MEMBER_OUTBOX,
     error::{Error, Result},
     state::{Messages, Published},
 };
@@ -27,11 +26,11 @@ use crate::{
 /// How long after its commit a new leader still relays the messages of a transaction.
 const MAX_AGE: Duration = Duration::from_secs(5);
 /// Above this backlog, transactions that publish wait before they are proposed.
-const BACKLOG_BYTES: usize = MEMBER_OUTBOX.fixed() / 4;
+const BACKLOG_BYTES: usize = MAX_BYTES / 4;
 /// After this wait, they go on up to [`MAX_BYTES`], because a member may be about to stall.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Beyond this backlog, the leader refuses transactions, and followers forget messages.
-const MAX_BYTES: usize = MEMBER_OUTBOX.fixed();
+const MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// The messages of one transaction.
 #[derive(Debug)]

@@ -32,7 +32,6 @@ use tokio::time::Instant;
 
 use super::leader_runs::TxnResult;
 use crate::{
-    admission::accounts,
     memory,
     state::{
         Applied, Command, LogPosition, LoggedAnswer, MAX_VALUE_BYTES, Outcome, ValueLimit,
@@ -47,8 +46,10 @@ const ALONE: u64 = 1 << 61;
 
 /// The memory that is counted for an outcome besides its content.
 const OVERHEAD_BYTES: usize = 256;
-/// The most outcomes. With this limit, small outcomes take about the fixed size of their account.
-const MAX_COUNT: usize = accounts::KEPT_OUTCOMES.fixed() / OVERHEAD_BYTES;
+/// The most bytes of all outcomes, besides one value of the largest size.
+const MAX_BYTES: usize = 8 * 1024 * 1024;
+/// The most outcomes.
+const MAX_COUNT: usize = MAX_BYTES / OVERHEAD_BYTES;
 /// From this size on, an outcome displaces older ones while memory is short.
 const LARGE_BYTES: usize = 64 * 1024;
 /// How long an outcome is kept. By then, its caller has long asked for it.
@@ -188,7 +189,7 @@ impl KeptOutcomes {
         if writes.is_empty() && term == self.term.load(Relaxed) {
             return;
         }
-        let most_bytes = accounts::KEPT_OUTCOMES.fixed() + value_limit().bytes();
+        let most_bytes = MAX_BYTES + value_limit().bytes();
         let (applied_at, mut kept) = (Instant::now(), self.kept.lock());
         self.term.store(term, Relaxed);
         for (place, LoggedAnswer { start, number, answer }) in writes {

@@ -471,7 +471,7 @@ impl Administration for NodeView {
         let waiting = Arc::downgrade(&caller);
         let step = move |_| match waiting.strong_count() {
             0 => Err(Error::Shutdown),
-            _ if memory::pressure().is_some_and(|now| now.level > Level::Ample) => {
+            _ if memory::pressure(0).is_some_and(|now| now.level > Level::Ample) => {
                 Err(no_room_for_copy())
             }
             _ => Ok(()),

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The most bytes that wait for one member. A larger message waits alone.
-const MAX_WAITING_BYTES: usize = crate::admission::accounts::MEMBER_OUTBOX.fixed();
+const MAX_WAITING_BYTES: usize = 8 * 1024 * 1024;
 threshold! {
     /// The most bytes in one call. A single message always fits.
     const MAX_CALL_BYTES = 4 * 1024 * 1024, at least 256;

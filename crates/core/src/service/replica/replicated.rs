@@ -42,13 +42,13 @@ use super::{
     forwarding::{FENCED, Forwarder},
 };
 use crate::{
-    admission::{ITEM_BYTES, offload},
+    admission::{ITEM_BYTES, offload, pool::Permit},
     context::{POP_TIMEOUT, WriteDeadline},
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
         Deletions, EncodedCommand, Grant, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult,
-        Wanted, WriteOutcome, error_texts::is_outcome_in_log, giving_way, wait_for_memory_in_turn,
+        Wanted, WriteOutcome, error_texts::is_outcome_in_log, giving_way, in_line, permit_in_turn,
     },
     retries::{may_begin, may_retry},
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
@@ -450,17 +450,19 @@ impl ReplicatedCache {
         count: usize,
         cost: &Cost,
         deadline: WriteDeadline,
-    ) -> Result<(MutexGuard<'_, ()>, Grant)> {
-        let turn =
-            timeout_at(deadline.begin_by, self.turn_of_large.lock()).await.map_err(|_| {
-                Error::DeadlineExceeded("the large write was still waiting for its turn".into())
-            })?;
-        self.check_quorum()?;
-        let grant = self.node.grant(Wanted::Command(cost.memory), deadline).await?;
+    ) -> Result<((MutexGuard<'_, ()>, Grant), Permit)> {
+        let turns = async {
+            let late = "the large write was still waiting for its turn";
+            let turn = timeout_at(deadline.begin_by, self.turn_of_large.lock()).await;
+            let turn = turn.map_err(|_| Error::DeadlineExceeded(late.into()))?;
+            self.check_quorum()?;
+            Ok((turn, self.node.grant(Wanted::Command(cost.memory), deadline).await?))
+        };
+        let turns = in_line(cost, turns).await?;
         // The operations are in memory already, and are freed once the command is encoded.
         let more = cost.memory.saturating_sub(count * size_of::<Operation>());
-        wait_for_memory_in_turn(more, cost, deadline.begin_by).await?;
-        may_begin().await.map(|()| (turn, grant))
+        let permit = permit_in_turn(more, cost, deadline.begin_by).await?;
+        may_begin().await.map(|()| (turns, permit))
     }
 
     /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
@@ -631,12 +633,12 @@ impl Cache for ReplicatedCache {
         let only_term = command.number.map(|caller| caller.term);
         loop {
             let turn = || giving_way(&cost, self.turn_to_send(count, &cost, deadline)).boxed();
-            let turn = match OptionFuture::from(is_large.then(turn)).await.transpose() {
+            let (turn, permit) = match OptionFuture::from(is_large.then(turn)).await.transpose() {
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
                     self.pause(deadline.begin_by, error).boxed().await?;
                     continue;
                 }
-                turn => turn?,
+                turn => turn?.unzip(),
             };
             let mut own = self.node.begin_write();
             command.number = Some(own.number());
@@ -648,6 +650,7 @@ impl Cache for ReplicatedCache {
                 let (is_granted, pops) = (turn.is_some(), ctx.pops || ctx.in_order);
                 Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order, is_granted, pops }
             };
+            drop(permit);
             // One form stays for the next attempt. The values of a large command are those of its
             // request, which stays in any case. So its encoding is freed before apply needs memory.
             let kept = match is_large && !cost.has_many_operations() {

@@ -14,7 +14,7 @@ use tokio::{sync::Notify, task::yield_now, time::timeout};
 use tonic::body::Body;
 
 use crate::{
-    admission::{ResponsePermit, wait_for_memory},
+    admission::{ResponsePermit, pool::Permit},
     proto::link::Reply,
 };
 
@@ -160,9 +160,10 @@ impl Inbox {
     /// The next reply. The caller of a write cannot know its size, so a large one waits for memory.
     pub(crate) async fn reply(&mut self) -> Option<Reply> {
         let length = self.length().await.filter(|length| *length <= MAX_REPLY_BYTES)?;
-        if ResponsePermit::is_needed(length) {
-            let _ = Box::pin(timeout(MEMORY_TIMEOUT, wait_for_memory(length as u64))).await;
-        }
+        let _permit = match ResponsePermit::is_needed(length) {
+            true => Box::pin(timeout(MEMORY_TIMEOUT, Permit::take(length))).await.ok(),
+            false => None,
+        };
         Reply::decode(self.take(length).await?).ok()
     }
 

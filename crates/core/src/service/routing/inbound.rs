@@ -12,7 +12,7 @@ use tonic::body::Body;
 
 use super::frames::Inbox;
 use crate::{
-    admission::{Connection, ResponseBudget, ResponsePermit},
+    admission::{Connection, MEDIUM_BYTES, ResponseBudget, ResponsePermit, pool::Permit},
     error::{Error, Result},
     memory,
     proto::{link::Call, parts::has_more_parts},
@@ -57,6 +57,7 @@ pub(crate) struct InboundCall {
     pub(crate) call: Result<Call>,
     /// The call's part of the first budget. The reply must hold it until it is written.
     pub(crate) permit: ResponsePermit,
+    pub(crate) length: usize,
 }
 
 /// The calls on one stream.
@@ -83,7 +84,7 @@ impl Inbound {
         } else {
             Box::pin(timeout(ARRIVAL_TIMEOUT, self.await_call(length))).await.ok()??
         };
-        Some(InboundCall { id, call, permit })
+        Some(InboundCall { id, call, permit, length })
     }
 
     /// Reads a call that is large or has not fully arrived. Returns its id, and the call or why it
@@ -91,14 +92,18 @@ impl Inbound {
     async fn await_call(&mut self, length: usize) -> Option<(u64, Result<Call>)> {
         let own = ValueLimit::of_memory(memory::watermarks().map_or(0, |marks| marks.limit));
         let is_too_large = length > own.message_bytes().max(USUAL_CALL_BYTES);
+        let room = async {
+            let permit = self.room.large.reserve(length, None).await;
+            (permit, Permit::take(if length > MEDIUM_BYTES { length } else { 0 }).await)
+        };
         let room = match is_too_large {
             true => None,
-            false => timeout(ROOM_TIMEOUT, self.room.large.reserve(length, None)).await.ok(),
+            false => timeout(ROOM_TIMEOUT, room).await.ok(),
         };
         // From here on the node waits for the sender, and may close the connection if it stalls.
         let _client_wait = self.connection.wait();
         // A refused call is skipped, except for the id that its reply needs.
-        let Some(permit) = room else {
+        let Some((permit, _arriving)) = room else {
             let id = id_of(&self.inbox.take(ID_BYTES).await?);
             self.inbox.skip(length - ID_BYTES).await?;
             if is_too_large {

@@ -38,6 +38,7 @@ use super::{
     wire,
 };
 use crate::{
+    admission::{MEDIUM_BYTES, pool::Permit},
     error::Error,
     net::Connector,
     proto::link::{AskOutcome, Call, LogEnd, Reply, WriteNumber},
@@ -69,7 +70,7 @@ const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// The receive window of a stream on the narrow connection.
 const NARROW_WINDOW_BYTES: u32 = 65_535;
 /// New calls are refused while the unsent ones exceed this size.
-const MAX_WAITING_BYTES: usize = crate::admission::accounts::SHARD_OUTBOX.fixed();
+const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 /// The node's timeout is shorter than the caller's by up to this time, so that its error arrives.
 const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 
@@ -260,6 +261,12 @@ impl Link {
         {
             return Err(Failed::Misdirected(not_admitted(call.shard, cluster)));
         }
+        // The outbox gets a copy of the call.
+        let (bytes, mut permit) = (call.encoded_len(), Permit::default());
+        if bytes > MEDIUM_BYTES {
+            let taken = Box::pin(timeout_at(deadline, Permit::take(bytes))).await;
+            permit = taken.map_err(|_| Failed::Refused(Error::no_memory(bytes)))?;
+        }
         if open.outbox.bytes() > MAX_WAITING_BYTES {
             let why = "too many requests are waiting for another shard; send fewer at a time";
             return Err(Failed::Refused(Error::ResourceExhausted(why.into())));
@@ -292,7 +299,7 @@ impl Link {
         }
         let _awaited = CallGuard(&open, call.id);
         let (shard, acknowledges) = (call.shard, acknowledges_write(call.request.as_ref()));
-        drop(call);
+        drop((call, permit));
         let answer = match timeout_at(end, reply).await {
             Ok(Ok(Reply { failure: Some(failure), .. })) if failure.misdirected => {
                 Err(Failed::Misdirected(failure.text))

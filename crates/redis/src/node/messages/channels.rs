@@ -439,10 +439,8 @@ impl Channels {
     /// node has free memory for a burst.
     fn make_room(&self, topics: &Topics) {
         let has_free_memory = || {
-            memory::watermarks().is_some_and(|marks| {
-                self.unread.held() as u64
-                    <= crate::admission::accounts::MESSAGE_BURSTS.of(marks.limit)
-            }) && !memory::is_short()
+            memory::watermarks().is_some_and(|marks| self.unread.held() as u64 <= marks.limit / 16)
+                && !memory::is_short()
         };
         while self.unread.is_exceeded() && !has_free_memory() {
             let Some(slowest) = topics.slowest() else { break };

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::Sandbox;
 
 /// The most memory of all kept sandboxes. A new one has about 100 KiB.
-const MAX_BYTES: usize = crate::admission::accounts::SANDBOXES.fixed();
+const MAX_BYTES: usize = 8 * 1024 * 1024;
 /// The most sandboxes of one role, so that its bursts do not displace those of other roles.
 const MAX_OF_ROLE: usize = 4;
 

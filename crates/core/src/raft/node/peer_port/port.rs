@@ -9,7 +9,7 @@ use tonic::{body::Body, codegen::Service};
 
 use super::{host::PeerHost, service};
 use crate::{
-    admission::Connection,
+    admission::{Connection, audit::audited},
     net::{self, Handler, Http2, PortOptions},
     proto::raft::peer_server::PeerServer,
     raft::{peers::lifeline::MAX_DELAY, storage::summary::without_lock},
@@ -26,6 +26,9 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// The unary calls that share a connection, and so a task, with heartbeats.
 const VITAL: [&str; 7] =
     ["Hello", "Vote", "PreVote", "TimeoutNow", "ReadIndex", "Term", "ReadLease"];
+
+/// The calls that carry writes. Grants and Raft's own part of the memory cover them.
+const WRITING: [&str; 5] = ["Append", "Snapshot", "Forward", "Run", "Publish"];
 
 /// The address of the node that sent a request, as an extension of the request.
 #[derive(Debug, Clone, Copy)]
@@ -59,11 +62,13 @@ impl Handler for Peers {
         request.extensions_mut().insert(Caller(connection.address()));
         let method = request.uri().path().rsplit('/').next();
         let is_vital = method.is_some_and(|method| VITAL.contains(&method));
+        let is_audited = cfg!(debug_assertions) && method.is_none_or(|it| !WRITING.contains(&it));
         let mut answer = self.0.clone().call(request);
         let answer = poll_fn(move |cx| match is_vital {
             true => without_lock(|| answer.poll_unpin(cx)),
             false => answer.poll_unpin(cx),
         });
-        answer.map(|answer| answer.unwrap_or_else(|never: Infallible| match never {})).boxed()
+        let answer = answer.map(|answer| answer.unwrap_or_else(|never: Infallible| match never {}));
+        if is_audited { audited(answer).boxed() } else { answer.boxed() }
     }
 }

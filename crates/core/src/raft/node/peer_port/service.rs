@@ -270,7 +270,7 @@ impl peer_server::Peer for PeerService {
     ) -> Result<Response<Self::GrantStream>, Status> {
         let request = self.admit(request, |it| &mut it.header)?;
         let wanted = if request.is_command { Wanted::Command } else { Wanted::Message };
-        let granted = self.host.running()?.grant_as_leader(wanted(request.bytes as usize));
+        let granted = self.host.running()?.grant_to_member(wanted(request.bytes as usize));
         let deadline = deadline(request.timeout_ms);
         let late = |_| Status::unavailable("the leader has no memory for the write");
         let grant = timeout_at(deadline, granted).await.map_err(late)?.map_err(not_leader)?;
@@ -508,6 +508,7 @@ async fn propose_all(
         let is_numbered = decoded.number.is_some();
         let cost = node.cost_of(&decoded);
         drop((decoded, turn));
+        node.grants.arrived(cost.memory);
         let applied = parents.scope(node.propose(command, &cost, deadline)).await?;
         // The sender applies the command too, so it need not get a copy of a large outcome.
         let bytes = applied.outcome.value_bytes();

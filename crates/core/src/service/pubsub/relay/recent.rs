@@ -25,13 +25,13 @@ use super::super::{
     outboxes::{STALL_TIME, bytes_of, portions},
 };
 use crate::{
-    admission::{accounts::RECENT_MESSAGES, transfer_time},
+    admission::transfer_time,
     raft::{MessageCall, Node, Purpose, Rank, Tag, Tagged},
     state::Published,
 };
 
 /// The most bytes that a node keeps. They fit into one reply.
-const MAX_BYTES: usize = RECENT_MESSAGES.fixed();
+const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// How long a message is kept, which is longer than a failover takes.
 const MAX_AGE: Duration = Duration::from_secs(5);
 /// How often a node with recent messages drops old ones, and checks that it has a leader.
