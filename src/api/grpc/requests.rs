@@ -21,7 +21,7 @@ use super::{MAX_REQUEST_BYTES, errors, large_values::most_request_bytes, paced::
 use crate::{
     admission::{
         Admission, ClientWait, Loan, MEDIUM_BYTES, REQUEST_PATIENCE, RequestBudget, RequestMemory,
-        pool::{Permit, Rank},
+        pool::{self, Permit},
     },
     error::{Error, Result},
     net::RequestBody,
@@ -170,12 +170,12 @@ impl Requests {
     }
 
     /// Waits until the pool has memory for `bytes` more of a large message.
-    async fn grow(&mut self, permit: &mut Permit, bytes: usize) -> Result<()> {
-        if !permit.renew(bytes, Rank::Write) {
+    async fn grow(&mut self, bytes: usize) -> Result<()> {
+        if !pool::may_arrive(bytes) {
             self.client_wait = None;
             let (begun, _paused) = (Instant::now(), self.body.pause());
             let taken = Box::pin(timeout(self.memory_wait_left, Permit::take(bytes))).await;
-            *permit = taken.map_err(|_| Error::no_memory(bytes))?;
+            drop(taken.map_err(|_| Error::no_memory(bytes))?);
             self.memory_wait_left = self.memory_wait_left.saturating_sub(begun.elapsed());
         }
         Ok(())
@@ -186,11 +186,11 @@ impl Requests {
         if self.data.len() >= length {
             return Ok(self.data.split_to(length));
         }
-        let (mut joined, mut permit) = (BytesMut::new(), Permit::default());
+        let mut joined = BytesMut::new();
         while joined.len() < length {
             let missing = length - joined.len();
             if length > MEDIUM_BYTES && self.loan.is_none() {
-                self.grow(&mut permit, missing).await?;
+                self.grow(missing).await?;
             }
             if !self.fill(caller, true).await? {
                 return Err(errors::unreadable(&format!("the message lacks {missing} bytes")));
@@ -249,7 +249,6 @@ impl Requests {
         /// The task yields after each slice of this many decompressed bytes.
         const SLICE_BYTES: usize = 64 * 1024;
         let (mut decoder, mut message) = (GzDecoder::new(compressed), Vec::new());
-        let mut permit = Permit::default();
         loop {
             let read = decoder.by_ref().take(SLICE_BYTES as u64).read_to_end(&mut message);
             let read = read.map_err(|why| errors::unreadable(&format!("it is no gzip: {why}")))?;
@@ -264,7 +263,7 @@ impl Requests {
             }
             if message.len() > MEDIUM_BYTES {
                 // The vector doubles.
-                self.grow(&mut permit, message.len()).await?;
+                self.grow(message.len()).await?;
             }
             yield_now().await;
         }

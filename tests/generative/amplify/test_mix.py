@@ -189,3 +189,14 @@ def test_mix(cluster: FullCluster, every_case: list[SizedCase]) -> None:
 @pytest.mark.parametrize(("nodes", "limit_mib", "only"), DEADLY.values(), ids=DEADLY)
 def test_deadly_loads(cluster: FullCluster, every_case: list[SizedCase], only: str) -> None:
     Mix(cluster, every_case, only).run(ROUND_SECONDS)
+
+
+@pytest.mark.parametrize(("nodes", "limit_mib"), [(1, 256)])
+def test_a_paused_command_holds_no_permit(cluster: FullCluster) -> None:
+    cluster.fill()
+    keys, address = range(70_000), cluster.owner.address()
+    with closing(Client(address)) as paused, closing(Client(address)) as other:
+        other.call("CLIENT", "PAUSE", PATIENCE * 1000, "WRITE")
+        paused.send(["DEL", *keys])
+        eventually("the pause", lambda: b"blocked_clients:1" in other.call("INFO", "clients"))
+        assert other.call("EXISTS", *keys) == 0

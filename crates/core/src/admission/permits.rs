@@ -350,10 +350,12 @@ impl Admission {
         /// Requests with more keys run one at a time. The budget of requests already lets only a
         /// few smaller ones run at once.
         const KEYS_OF_TURN: usize = 128 * 1024;
+        /// The budget of requests covers so many keys.
+        const FEW_KEYS: usize = 14_000;
         /// The memory for one key: its operation, its request and its outcome.
         const KEY_BYTES: usize = 600;
         let bytes = keys * KEY_BYTES;
-        if bytes <= MEDIUM_BYTES {
+        if keys <= FEW_KEYS {
             return Ok(Default::default());
         }
         let (_step, mut turn) = (step("admission"), None);
@@ -474,13 +476,12 @@ impl Admission {
         connection: &Arc<Connection>,
     ) -> Result<(), Full> {
         let bytes = if bytes < 2 * UNIT { 0 } else { bytes.div_ceil(UNIT).saturating_mul(UNIT) };
+        let is_large = keeper == Keeper::Transaction && bytes > kept.bytes.max(MEDIUM_BYTES);
         match &mut kept.overdraft {
             _ if bytes == kept.bytes => return Ok(()),
             Some(_) if bytes < kept.bytes => {}
             // EXEC will copy the transaction.
-            _ if bytes > kept.bytes.max(MEDIUM_BYTES) && pool::free(Rank::Write) < bytes as u64 => {
-                return Err(Full::Node);
-            }
+            _ if is_large && pool::free(Rank::Write) < bytes as u64 => return Err(Full::Node),
             Some(overdraft) => overdraft.record_growth(kept.bytes, bytes, connection),
             None => self.resize_permit_or_loan(kept, bytes, keeper, connection)?,
         }

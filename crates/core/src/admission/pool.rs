@@ -12,7 +12,7 @@
 //! | [`Rank::Work`] | all of them lower, and lower by the waiting writes | fails, or begins again |
 //!
 //! # Invariants
-//! - Nobody waits for the pool while holding a permit of it.
+//! - Nobody waits for the pool or for a client while holding a permit.
 //! - Apply is never refused, because a node cannot skip an entry. For a command in pieces, it makes
 //!   a [`claim`] long before.
 //! - Small requests and replies do not wait here. Their queues bound them.
@@ -103,6 +103,13 @@ pub fn free(rank: Rank) -> u64 {
 /// The bytes of all permits and of the claim.
 pub fn promised() -> u64 {
     BOOKS.lock().promised()
+}
+
+/// Whether the rest of a request may arrive now. Its client sets the pace, so it holds no permit,
+/// and asks before each read.
+pub fn may_arrive(rest: usize) -> bool {
+    audit::allow(rest);
+    rest as u64 <= free(Rank::Write)
 }
 
 /// Returns the allocator's free pages to the system, if the node will need them.

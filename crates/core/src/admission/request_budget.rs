@@ -50,7 +50,7 @@ pub const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
 /// About the most that a request has buffered by the time that it waits.
 const WAITING_BYTES: usize = 64 * 1024;
 /// The largest request that may use the reserve: 1 MiB of values in a thousand operations. A larger
-/// one also needs permits of the [`pool`](super::pool) while it arrives.
+/// one also asks the [`pool`](super::pool) while it arrives.
 pub const MEDIUM_BYTES: usize = 1536 * 1024;
 /// This many requests may always wait. More need free memory for their buffers.
 const FEW_WAITING: usize = 256;

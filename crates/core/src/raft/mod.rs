@@ -77,7 +77,7 @@ pub use node::membership::{JoinError, MemberProgress, MembershipView, request_jo
 pub use node::peer_port::host::{AnswerRedis, PeerHost};
 pub use node::peer_port::port::serve_peers;
 pub use node::peer_port::service::{MAX_FORWARDED, MAX_FORWARDED_ANSWER_BYTES};
-pub use node::pieces::{giving_way, in_line, permit_in_turn};
+pub use node::pieces::{giving_way, permit_in_turn};
 pub use node::recover::{NETWORK_DELAY, Recovered};
 pub use node::start::Hooks;
 pub use options::{Options, founders};

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Handler, arrived, departure::has_left_error, ends::End};
 use crate::{
+    admission::pool::Permit,
     admission::run_with_restarts,
     error::{Error, Rejection},
     execution::blocking::{poll::PollResult, taken::Taken},
@@ -43,6 +44,7 @@ impl Handler<'_> {
         if !self.is_paused(command) {
             return Ok(());
         }
+        self.planning = Permit::default();
         // The commands before this one were not paused.
         self.settle().await?;
         self.wire.send().await?;

@@ -325,7 +325,7 @@ impl Handler<'_> {
         plan: Result<Plan, Reply>,
         writes: bool,
     ) -> Result<(), End> {
-        self.wire.growth = Permit::default();
+        self.planning = Permit::default();
         let plan = match plan {
             Ok(plan) => plan,
             Err(error) => {

@@ -236,7 +236,7 @@ impl Handler<'_> {
     /// Prepares for a command that runs alone, and may take long: the earlier ones are done, and
     /// their replies leave. Returns false if the command is refused, and has its reply.
     pub(super) async fn begin(&mut self) -> Result<bool, End> {
-        self.wire.growth = Permit::default();
+        self.planning = Permit::default();
         self.settle().await?;
         // A function library may be replaced meanwhile.
         self.client.libraries = None;

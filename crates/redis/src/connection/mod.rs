@@ -95,6 +95,7 @@ pub(crate) async fn serve(
         has_executed: false,
         has_slow_network: false,
         is_large: false,
+        planning: Permit::default(),
         permit: None,
     };
     if !handler.connection.is_admitted() {
@@ -171,6 +172,8 @@ struct Handler<'a> {
     has_slow_network: bool,
     /// Whether the present command has thousands of arguments.
     is_large: bool,
+    /// For the plan of such a command, until it has one.
+    planning: Permit,
     /// The permit for the next reply, if its work has got one.
     permit: Option<ResponsePermit>,
 }
@@ -404,7 +407,7 @@ impl Handler<'_> {
         self.client.allow_time_for(bytes + large_bytes(&arguments), commands);
         self.is_large = true;
         let done = self.run(arguments).await;
-        (self.is_large, self.wire.growth) = (false, Permit::default());
+        (self.is_large, self.planning) = (false, Permit::default());
         done?;
         let done = self.settle().await;
         self.client.allow_time_for(0, 0);

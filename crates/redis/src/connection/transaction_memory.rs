@@ -92,7 +92,7 @@ impl Handler<'_> {
         // A command that may block for ever must not keep the turn. Its keys count for its client.
         let may_block = command.is_some_and(|one| matches!(one.run, Run::Waiting(_)));
         let (turn, permit) = turn?;
-        self.wire.growth = permit;
+        self.planning = permit;
         Ok(turn.filter(|_| !may_block))
     }
 

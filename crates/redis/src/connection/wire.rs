@@ -49,7 +49,7 @@ use crate::{
     admission::{
         ClientWait, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
         RequestMemory, ResponseBudget, ResponsePermit, Shortage,
-        pool::{Permit, Rank},
+        pool::{self, Permit},
         socket,
     },
     context::POP_TIMEOUT,
@@ -123,8 +123,6 @@ pub(crate) struct Wire<'a> {
     request: Option<RequestMemory>,
     /// Replaces `request` while the request arrives, if the node has free memory.
     request_loan: Option<Loan>,
-    /// For the next part of a large request: first its bytes, and then its plan.
-    pub(super) growth: Permit,
     /// Set while the client must finish a request. Boxed, to keep an idle connection small.
     unfinished: Option<Box<ClientWait>>,
     /// The part of the request budget for a large input buffer, which takes many commands at once.
@@ -168,7 +166,6 @@ impl<'a> Wire<'a> {
             unread: None,
             request: None,
             request_loan: None,
-            growth: Permit::default(),
             unfinished: None,
             read_buffer_memory: None,
             is_stuck: false,
@@ -311,7 +308,6 @@ impl<'a> Wire<'a> {
     /// Gives back the memory of a request that has run, or is skipped.
     pub(crate) fn release(&mut self) {
         (self.request, self.request_loan, self.unfinished) = (None, None, None);
-        self.growth = Permit::default();
     }
 
     /// Takes memory for an incomplete request, which needs `bytes` now and probably `estimate` in
@@ -355,7 +351,7 @@ impl<'a> Wire<'a> {
     /// it must not lose its connection for being slow. Returns false if the request is in borrowed
     /// memory, and so must [wait for its turn](Self::admit).
     pub(crate) fn has_arrived(&mut self) -> bool {
-        (self.unfinished, self.growth) = (None, Permit::default());
+        self.unfinished = None;
         self.request_loan.is_none()
     }
 
@@ -377,18 +373,18 @@ impl<'a> Wire<'a> {
         Ok(held.map(|()| self.unfinished = Some(self.connection.wait_for_request().into())))
     }
 
-    /// Waits until the pool has memory for the next read of a large request. Its present argument
-    /// needs `expected` bytes.
+    /// Waits until the pool has memory for the rest of a large request's present argument, which
+    /// has `expected` bytes.
     pub(crate) async fn grow(&mut self, expected: usize) -> io::Result<error::Result<()>> {
         let bytes = expected.saturating_sub(self.input.len()).max(MOST_READ_BYTES);
-        if self.request_loan.is_some() || self.growth.renew(bytes, Rank::Write) {
+        if self.request_loan.is_some() || pool::may_arrive(bytes) {
             return Ok(Ok(()));
         }
         let (was_due, _queue) =
             (self.unfinished.take().is_some(), self.charge_receive_queue(bytes));
         let permit = self.send_during(timeout(REQUEST_PATIENCE, Permit::take(bytes))).await?;
         self.unfinished = was_due.then(|| self.connection.wait_for_request().into());
-        Ok(permit.map(|permit| self.growth = permit).map_err(|_| Error::no_memory(bytes)))
+        Ok(permit.map(drop).map_err(|_| Error::no_memory(bytes)))
     }
 
     /// Counts the socket's receive queue as memory: it fills with up to `bytes` while the node

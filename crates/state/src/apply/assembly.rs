@@ -29,7 +29,7 @@ pub(crate) struct Assembly {
     pub(crate) id: u64,
     /// When the pieces are dropped, unless another one arrives.
     pub(crate) deadline: UnixMillis,
-    /// Usually one part has all pieces. Once a frozen copy shares that, each further piece is a
+    /// Usually one part has all pieces. While a frozen copy shares that, each further piece is a
     /// part, or every such copy would keep the earlier pieces once more.
     pub(crate) parts: Vec<Arc<Vec<u8>>>,
 }
@@ -48,13 +48,13 @@ impl Assembly {
         let before = before.filter(|one| one.id == id && one.len() as u64 == at);
         let first = || (at == 0).then(|| vec![Arc::default()]);
         let mut parts = before.map(|one| one.parts).or_else(first)?;
-        if let [only] = &mut parts[..]
-            && let Some(all) = Arc::get_mut(only)
-        {
+        let later = parts.split_off(1);
+        if let Some(all) = Arc::get_mut(&mut parts[0]) {
             all.reserve_exact(expected.saturating_sub(all.len()));
+            later.into_iter().for_each(|part| all.extend_from_slice(&part));
             all.extend_from_slice(piece);
         } else {
-            parts.push(Arc::new(piece.to_vec()));
+            parts.extend(later.into_iter().chain([Arc::new(piece.to_vec())]));
         }
         Some(Self { id, deadline: UnixMillis(clock.0.saturating_add(PIECE_TIMEOUT_MS)), parts })
     }

@@ -83,18 +83,6 @@ pub async fn giving_way<T>(cost: &Cost, wait: impl Future<Output = Result<T>>) -
     }
 }
 
-/// Awaits the turn of a large command, unless the one before it starves for memory.
-///
-/// # Errors
-/// `ResourceExhausted` if the command has given way, and those of `turn`.
-pub async fn in_line<T>(cost: &Cost, turn: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::select! {
-        biased;
-        turn = turn => turn,
-        () = pool::needed_in_turn() => Err(Error::no_memory(cost.memory)),
-    }
-}
-
 impl Node {
     /// Whether this encoded command must come in pieces.
     pub(crate) fn needs_pieces(&self, command: &Bytes, cost: &Cost) -> bool {
@@ -144,7 +132,7 @@ impl Node {
             self.turn_of_pieces.lock().await
         };
         let turn = async { timeout_at(deadline, turn).await.map_err(still_waiting) };
-        let _turn = giving_way(cost, in_line(cost, turn)).await?;
+        let _turn = giving_way(cost, turn).await?;
         let is_cut = self.needs_pieces(&command, cost);
         // The command itself is freed after its last piece, unless its caller keeps it.
         let freed = if is_cut && command.is_unique() { command.len() } else { 0 };

@@ -42,13 +42,16 @@ use super::{
     forwarding::{FENCED, Forwarder},
 };
 use crate::{
-    admission::{ITEM_BYTES, offload, pool::Permit},
+    admission::{
+        ITEM_BYTES, offload,
+        pool::{self, Permit},
+    },
     context::{POP_TIMEOUT, WriteDeadline},
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
         Deletions, EncodedCommand, Grant, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult,
-        Wanted, WriteOutcome, error_texts::is_outcome_in_log, giving_way, in_line, permit_in_turn,
+        Wanted, WriteOutcome, error_texts::is_outcome_in_log, giving_way, permit_in_turn,
     },
     retries::{may_begin, may_retry},
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
@@ -449,6 +452,7 @@ impl ReplicatedCache {
         &self,
         count: usize,
         cost: &Cost,
+        ctx: Ctx,
         deadline: WriteDeadline,
     ) -> Result<((MutexGuard<'_, ()>, Grant), Permit)> {
         let turns = async {
@@ -456,9 +460,14 @@ impl ReplicatedCache {
             let turn = timeout_at(deadline.begin_by, self.turn_of_large.lock()).await;
             let turn = turn.map_err(|_| Error::DeadlineExceeded(late.into()))?;
             self.check_quorum()?;
-            Ok((turn, self.node.grant(Wanted::Command(cost.memory), deadline).await?))
+            Ok::<_, Error>((turn, self.node.grant(Wanted::Command(cost.memory), deadline).await?))
         };
-        let turns = in_line(cost, turns).await?;
+        let turns = tokio::select! {
+            biased;
+            turns = turns => turns?,
+            // A job that goes back must not lose its place.
+            () = pool::needed_in_turn(), if !ctx.puts_back => return Err(Error::no_memory(cost.memory)),
+        };
         // The operations are in memory already, and are freed once the command is encoded.
         let more = cost.memory.saturating_sub(count * size_of::<Operation>());
         let permit = permit_in_turn(more, cost, deadline.begin_by).await?;
@@ -632,7 +641,7 @@ impl Cache for ReplicatedCache {
         // Only a write from another shard has a number already. It must stay within that term.
         let only_term = command.number.map(|caller| caller.term);
         loop {
-            let turn = || giving_way(&cost, self.turn_to_send(count, &cost, deadline)).boxed();
+            let turn = || giving_way(&cost, self.turn_to_send(count, &cost, ctx, deadline)).boxed();
             let (turn, permit) = match OptionFuture::from(is_large.then(turn)).await.transpose() {
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
                     self.pause(deadline.begin_by, error).boxed().await?;
