@@ -8,7 +8,7 @@ use super::{
     context::Api,
     convert::{self, Batch, Convert},
     large_values,
-    lazy::{Lazy, Written, joined_bytes},
+    lazy::{Lazy, Written, hash_bytes, joined_bytes},
 };
 use crate::{
     admission::{Connection, WorkQuota},
@@ -32,17 +32,20 @@ impl Api {
         request: pb::GetRequest,
         ctx: Ctx,
         connection: Arc<Connection>,
-    ) -> Result<pb::GetResponse> {
+    ) -> Result<Written<pb::GetResponse>> {
         if let Some(fill) = request.fill {
             // Boxed: its future is several times as large as that of a plain Get, which is copied
             // for each call.
-            return Box::pin(self.get_or_fill(request, fill, ctx, &connection)).await;
+            return Ok(Lazy::Ready(
+                Box::pin(self.get_or_fill(request, fill, ctx, &connection)).await,
+            ));
         }
         let read: Read = request.convert()?;
         self.sample_read(&read.keyspace, &read.key);
         let GetResult { revision, clock, ttl_clock, found } = self.frontend.get(read, ctx).await?;
         large_values::check_read(found.as_ref().map_or(0, |found| found.value.len()), ctx)?;
-        convert::get_response(self.header(revision, clock), found, ttl_clock)
+        let (header, bytes) = (self.header(revision, clock), found.as_ref().and_then(hash_bytes));
+        Ok(Lazy::new(bytes, move || convert::get_response(header, found, ttl_clock)))
     }
 
     pub(super) async fn set(

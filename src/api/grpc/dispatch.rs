@@ -187,7 +187,7 @@ impl Route {
     ) -> Call
     where
         Q: Name + Default + 'static,
-        A: Message + 'static,
+        A: Respond,
         F: Future<Output = Result<A>> + Send + 'static,
     {
         let connection = Arc::clone(&self.caller.connection);

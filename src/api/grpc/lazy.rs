@@ -1,13 +1,14 @@
 //! Responses that are made only once they have their permit.
 //!
 //! A response shares the values of reads with the state (`pieces`). But a string that a write
-//! returns has one field, so its pages must be joined. That copy must not wait for memory.
+//! returns has one field, so its pages must be joined, and a hash gets an object for each field.
+//! Those copies must not wait for memory.
 
 use prost::Message;
 
 use crate::{
     error::Result,
-    state::{Outcome, PAGE_BYTES},
+    state::{Outcome, PAGE_BYTES, ValueType, Versioned},
 };
 
 /// The most bytes of a result besides its values, also if it is an error.
@@ -21,7 +22,7 @@ pub(super) enum Lazy<A> {
 }
 
 impl<A: 'static> Lazy<A> {
-    /// `bytes` is the result of [`joined_bytes`].
+    /// `bytes` is the result of [`joined_bytes`] or [`hash_bytes`].
     pub(super) fn new(bytes: Option<usize>, make: impl FnOnce() -> A + Send + 'static) -> Self {
         match bytes {
             Some(bytes) => Self::Later(bytes, Box::new(make)),
@@ -55,6 +56,14 @@ pub(super) fn joined_bytes<'a>(all: impl Iterator<Item = &'a Outcome> + Clone) -
             && one.value_bytes() > PAGE_BYTES
     };
     parts.clone().any(joins).then(|| parts.map(|one| one.heap_bytes() + RESULT_BYTES).sum())
+}
+
+/// About the memory of the response with this value, if it is a large hash.
+pub(super) fn hash_bytes(found: &Versioned) -> Option<usize> {
+    /// The object of a field is several times as large as a usual field.
+    const GROWTH: usize = 8;
+    let is_large = found.value_type == ValueType::Hash && found.value.len() > PAGE_BYTES;
+    is_large.then(|| GROWTH * found.value.len())
 }
 
 /// What a unary method returns: its response, or a [`Written`].

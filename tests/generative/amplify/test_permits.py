@@ -4,7 +4,6 @@
 another shard. With --exhaustive, it goes to all three.
 """
 
-import re
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import closing
@@ -21,7 +20,7 @@ from harness.timeouts import eventually
 from sized_cases import ALONE, SizedCase, cases
 from sized_values import LARGEST, LONG, MEDIUM, SMALL, create, numbered
 
-FINDING = re.compile(r"allocated without a permit.*")
+FINDING = b"allocated without a permit"
 #: Each is some times more than a request may keep without a permit.
 SIZES = {
     MEDIUM: replace(MEDIUM, keys=16),
@@ -37,6 +36,7 @@ class Audited(Installation):
 
     def create_keyspaces(self) -> None:
         self.found = 0
+        self.command(self.owner, "keyspace", "set", "default", "--policy", "noeviction")
 
     def store(self, case: SizedCase) -> None:
         keys = [numbered(n, key) for n in range(SMALL.keys) for key in (KEY, MISSING_KEY)]
@@ -54,10 +54,9 @@ class Audited(Installation):
 
     def findings(self, node: Node, case: SizedCase) -> list[str]:
         prompt_clients.send(node, case)
-        logs = sorted(self.home.glob("node-*.log"))
-        found = [line for log in logs for line in FINDING.findall(log.read_text(errors="replace"))]
-        before, self.found = self.found, len(found)
-        return [f"{node.name}: {case.text[:200]}: {found[-1]}"] * (len(found) > before)
+        logs = self.home.glob("node-*.log")
+        before, self.found = self.found, sum(log.read_bytes().count(FINDING) for log in logs)
+        return [f"{node.name}: {case.text[:200]}"] * (self.found > before)
 
     def cases(self, is_selected: Callable[[str], bool]) -> list[SizedCase]:
         found = sized_calls.discover(self.owner, is_selected)
@@ -86,7 +85,7 @@ def test_permits(binary: str, fast_home: Path, is_exhaustive: bool) -> None:
                         shards.store(case)
                     findings += shards.findings(node, case)
                     is_stored, count = not case.call.writes, count + 1
-    print(f"{count} cases")
+        print(f"{count} cases", shards.logs(), sep="\n")
     assert count > 500 and not findings, "\n".join(findings)
 
 
@@ -94,8 +93,8 @@ def test_a_reply_before_its_permit_is_noticed(binary: str, fast_home: Path) -> N
     class Planted(Audited):
         flags = ("--plant", "unpermitted-reply")
 
-    with Planted(binary, fast_home, [1]) as node:
+    with Planted(binary, fast_home / "node", [1]) as node:
         every = node.cases(lambda row: row == "grpc.get")
-        case = next(it for it in every if (it.call.kind, it.size) == ("string", SIZES[LARGEST]))
+        case = next(it for it in every if (it.call.kind, it.size) == ("hash", SIZES[LONG]))
         node.store(case)
         assert node.findings(node.owner, case)

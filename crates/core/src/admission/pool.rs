@@ -21,11 +21,12 @@
 use std::{future::pending, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     audit,
     layout::{Layout, UNASKED_BYTES},
+    permits::SMALL_BYTES,
 };
 use crate::memory::{self, POLL, Watermarks};
 
@@ -135,6 +136,16 @@ impl Permit {
     /// [give way](needed_in_turn), because they may hold the memory that it lacks.
     pub async fn take_in_turn(bytes: usize) -> Self {
         Self::wait(bytes, true).await
+    }
+
+    /// As [`Self::take`], for a reply that cannot be refused any more, so it waits only briefly.
+    /// The node closes stalled clients meanwhile.
+    pub async fn take_for_reply(bytes: usize) -> Self {
+        const PATIENCE: Duration = Duration::from_millis(500);
+        match bytes {
+            ..SMALL_BYTES => Self::default(),
+            _ => Box::pin(timeout(PATIENCE, Self::take(bytes))).await.unwrap_or_default(),
+        }
     }
 
     async fn wait(bytes: usize, has_turn: bool) -> Self {

@@ -443,7 +443,7 @@ impl WorkQuota {
     fn cover(&mut self, bytes: usize) -> Result<()> {
         let Some(pool) = self.pool.as_ref().filter(|_| bytes > FEW_BYTES) else { return Ok(()) };
         let needed = bytes.min(pool.largest_permit);
-        let has = self.permit.as_ref().map_or(0, ResponsePermit::bytes);
+        let has = self.permitted_bytes();
         if has >= needed || pool.memory.resize(&mut self.permit, needed) {
             debug_assert!(
                 self.covers(bytes) || !ResponsePermit::is_needed(needed),
@@ -564,6 +564,11 @@ impl WorkQuota {
         }
     }
 
+    /// The bytes of the request's permit.
+    pub(crate) fn permitted_bytes(&self) -> usize {
+        self.permit.as_ref().map_or(0, ResponsePermit::bytes)
+    }
+
     /// The permit for the reply, to keep until it is sent.
     pub fn take_permit(&mut self) -> Option<ResponsePermit> {
         self.retained = 0;
@@ -588,7 +593,7 @@ impl WorkQuota {
         if self.permit.is_none() && pool.memory.has_spare(SMALL_RESPONSE_BYTES) {
             pool.memory.resize(&mut self.permit, SMALL_RESPONSE_BYTES);
         }
-        let has = self.permit.as_ref().map_or(0, ResponsePermit::bytes);
+        let has = self.permitted_bytes();
         let mut offer = has.saturating_sub(self.bytes()) as u64;
         if has >= pool.largest_permit {
             let allowed = pool.request_bytes.saturating_sub(self.bytes()) as u64;

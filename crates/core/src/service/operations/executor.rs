@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{BatchItem, Operations, RequestBatch, Writes};
 use crate::{
-    admission::{Presence, WorkPool, WorkQuota},
+    admission::{Presence, WorkPool, WorkQuota, audit},
     error::{Error, Rejection, Result},
     raft::is_disk_full,
     service::{
@@ -224,6 +224,7 @@ impl Frontend {
         // Nobody cancels it before this future ends.
         let done;
         (done, *work, *value_bytes) = long.await.ok().flatten().ok_or_else(wrong_answer)?;
+        audit::allow(work.permitted_bytes());
         // Long reads end at about the same time. Their connection would encode all responses
         // before it reads its next request.
         work.throttle().await;

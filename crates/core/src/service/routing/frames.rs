@@ -2,7 +2,7 @@
 //!
 //! Each protobuf message follows its length, which has four bytes in big-endian order.
 
-use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, sync::Arc};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::unfold;
@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::{sync::Notify, task::yield_now, time::timeout};
+use tokio::{sync::Notify, task::yield_now};
 use tonic::body::Body;
 
 use crate::{
@@ -21,9 +21,6 @@ use crate::{
 const LENGTH_BYTES: usize = 4;
 /// The longest reply. The elements in the answer to one read take at most half of it.
 const MAX_REPLY_BYTES: usize = 256 * 1024 * 1024;
-/// How long a large reply waits for memory before it is read anyway. All later replies wait too.
-/// The node closes stalled clients meanwhile.
-const MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The messages that wait for a stream. Those that are ready together leave in one frame.
 #[derive(Default)]
@@ -158,12 +155,10 @@ impl Inbox {
     }
 
     /// The next reply. The caller of a write cannot know its size, so a large one waits for memory.
+    /// All later replies wait too.
     pub(crate) async fn reply(&mut self) -> Option<Reply> {
         let length = self.length().await.filter(|length| *length <= MAX_REPLY_BYTES)?;
-        let _permit = match ResponsePermit::is_needed(length) {
-            true => Box::pin(timeout(MEMORY_TIMEOUT, Permit::take(length))).await.ok(),
-            false => None,
-        };
+        let _permit = Permit::take_for_reply(length).await;
         Reply::decode(self.take(length).await?).ok()
     }
 

@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use super::message::{RemoteCommand, RemoteCommands, RemoteStep, encode_reply, unknown};
 use crate::{
-    admission::{Connection, ITEM_BYTES, WorkQuota, is_large, offload, run_with_restarts},
+    admission::{
+        Connection, ITEM_BYTES, WorkQuota, is_large, offload, pool::Permit, run_with_restarts,
+    },
     commands::{databases::CrossDatabaseStep, table},
     error::Result,
     node::{Node, costs::CostClass, script_cache::Script},
@@ -93,8 +95,9 @@ pub(crate) async fn run(
         }
     };
     let caller = client.remote_caller.take();
-    let encode =
-        |reply: Reply| offload(reply.value_bytes(), || encode_reply(reply, client.version));
+    let bytes = reply.as_ref().map_or(0, Reply::value_bytes);
+    let _permit = Permit::take_for_reply(bytes).await;
+    let encode = |reply: Reply| offload(bytes, || encode_reply(reply, client.version));
     Ok(RedisAnswer {
         reply: reply.map(encode).unwrap_or_default(),
         needed_bytes: 0,
