@@ -129,7 +129,14 @@ impl Node {
             while key_locks.must_wait(&command) {
                 sleep(HELD_PAUSE).await;
             }
-            self.turn_of_pieces.lock().await
+            let turn = self.turn_of_pieces.lock().await;
+            // The previous command may have outlived its turn, or its leader. It needs the same
+            // memory until it is applied.
+            let end = self.log().last().map_or(0, |last| last.index + 1);
+            while self.is_leader() && self.state().applied() < end {
+                sleep(memory::POLL).await;
+            }
+            turn
         };
         let turn = async { timeout_at(deadline, turn).await.map_err(still_waiting) };
         let _turn = giving_way(cost, turn).await?;
