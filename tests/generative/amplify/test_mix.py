@@ -42,6 +42,7 @@ pytestmark = pytest.mark.optimized
 SECONDS = int(os.environ.get("MIX_SECONDS", "600"))
 ROUND_SECONDS, REPAIR_PAUSE = 20, 0.2
 MOST_PART = 0.97
+CLOSING = re.compile(r"closing a connection: [^=]*")
 #: These would empty the cache, or leave keyspaces that take a part of it.
 EMPTYING = ("flushdb", "swapdb", "grpc.flushkeyspace", "grpc.createkeyspace", "grpc.setkeyspace")
 #: Loads that need much more memory than a node has, unless they wait for it at the right place.
@@ -175,6 +176,8 @@ class Mix:
             print("\nthe loads of the last round:", *self.sent, cluster.logs(), sep="\n")
             raise
         finally:
+            for log in cluster.home.glob("node-*.log"):
+                self.results.update(CLOSING.findall(log.read_text(errors="replace")))
             print(*(f"{times:6} {text}" for text, times in self.results.most_common()), sep="\n")
         assert self.results["succeeded"] > 0
         assert highest < cluster.limit_mib * MOST_PART

@@ -466,7 +466,9 @@ impl ReplicatedCache {
             biased;
             turns = turns => turns?,
             // A job that goes back must not lose its place.
-            () = pool::needed_in_turn(), if !ctx.puts_back => return Err(Error::no_memory(cost.memory)),
+            () = pool::needed_in_turn(), if !ctx.puts_back => {
+                return Err(Error::no_memory(cost.memory));
+            }
         };
         // The operations are in memory already, and are freed once the command is encoded.
         let more = cost.memory.saturating_sub(count * size_of::<Operation>());
