@@ -197,9 +197,10 @@ def test_deadly_loads(cluster: FullCluster, every_case: list[SizedCase], only: s
 @pytest.mark.parametrize(("nodes", "limit_mib"), [(1, 256)])
 def test_a_paused_command_holds_no_permit(cluster: FullCluster) -> None:
     cluster.fill()
-    keys, address = range(70_000), cluster.owner.address()
+    keys, address = range(80_000), cluster.owner.address()
     with closing(Client(address)) as paused, closing(Client(address)) as other:
         other.call("CLIENT", "PAUSE", PATIENCE * 1000, "WRITE")
         paused.send(["DEL", *keys])
         eventually("the pause", lambda: b"blocked_clients:1" in other.call("INFO", "clients"))
-        assert other.call("EXISTS", *keys) == 0
+        large = "local all = {} for i = 1, 12 do all[i] = string.rep('x', 1e6 + i) end return #all"
+        assert other.call("EVAL_RO", large, 0) == 12
